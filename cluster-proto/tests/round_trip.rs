@@ -283,6 +283,8 @@ fn decode_all(bytes: &[u8]) {
             command::request::Command::Cluster(json) => {
                 let _ = convert::parse_cluster_change(&json);
             }
+            // The crate `raft` converts this one.
+            command::request::Command::Contents(_) => {}
             command::request::Command::Usage(report) => {
                 for used in report.used {
                     let _ = QuotaUsage::from(used);
@@ -294,7 +296,8 @@ fn decode_all(bytes: &[u8]) {
     let _ = convert::parse_cluster_change(bytes);
     decode!(bytes;
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest,
-        forward::ReportUsageRequest, forward::ForwardReply,
+        forward::ReportUsageRequest, forward::ForwardReply, forward::ChangeContentsRequest,
+        raft::ChunksRequest, raft::ChunksReply, raft::ChunkBatch,
         forward::ReadIndexRequest, forward::TransferRequest, peer::JoinRequest, peer::JoinReply,
         peer::AskRequest, peer::AskReply, raft::ProbeRequest, raft::ProbeReply,
         raft::Entry, raft::AppendRequest,

@@ -21,7 +21,7 @@ use crate::{
         registry::RegistrySpec,
         request,
         requirement::RequirementSpec,
-        revocation, rollout, route, rule_set, schema, secret, sink,
+        revocation, rollout, route, rule_set, schema, secret, sink, site,
         sso::SsoSpec,
         tap, targets, tcp_route,
         team::TeamSpec,
@@ -78,6 +78,9 @@ enum Command {
     /// Upstreams: groups of servers to which routes forward requests.
     #[command(subcommand)]
     Upstream(upstream::Command),
+    /// Sites: files that routes serve, such as a web app.
+    #[command(subcommand)]
+    Site(site::Command),
     /// Registries: Kubernetes clusters and Consul datacenters from which upstreams take their
     /// targets.
     #[command(subcommand)]
@@ -322,6 +325,7 @@ impl Command {
             Command::Route(command) => command.run(global).await,
             Command::TcpRoute(command) => command.run(global).await,
             Command::Upstream(command) => command.run(global).await,
+            Command::Site(command) => command.run(global).await,
             Command::Registry(verb) => verb.run(global).await,
             Command::Consumer(verb) => verb.run(global).await,
             Command::Policy(verb) => verb.run(global).await,
@@ -548,6 +552,9 @@ mod tests {
             "schema set shop -f openapi.yaml --wait all",
             "rule-set set crs -f rules -f more.conf",
             "rule-set delete crs",
+            "rule-set get crs --to rules",
+            "schema set shop -f openapi.yaml --guard 5m",
+            "site set shop dist --fallback= --keep 0s --dry-run",
             "import kong kong.yml --audience shop --credentials keys.sh --whole-segments",
             "import openapi - --upstream orders -o json",
             "-o json cluster status --context x",

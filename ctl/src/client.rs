@@ -224,6 +224,11 @@ impl Client {
         Self { may_ask, ..self }
     }
 
+    /// True if a person can answer whether a change may end a protection.
+    pub(crate) fn may_ask(&self) -> bool {
+        self.may_ask
+    }
+
     /// True if `--team` or the token limits this client to a team. Check this before an optional
     /// request that is closed to teams, because the audit log would list it as refused.
     pub(crate) async fn acts_as_team(&self) -> Result<bool, CommandError> {

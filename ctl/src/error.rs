@@ -28,6 +28,9 @@ pub(crate) const REVERTED: u8 = 9;
 /// The change has done harm, but stays, because a revert would serve fewer clients.
 const HARMFUL: u8 = 10;
 
+/// The message for a change that lacks `--unprotect`.
+const UNPROTECTED: &str = "this change ends a protection; nothing was changed";
+
 /// The error of a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CommandError {
@@ -123,6 +126,14 @@ impl CommandError {
         Self::new(AUTH, text)
     }
 
+    /// Creates an error for a change that needs `--unprotect` with these names.
+    pub(crate) fn unprotected(names: &[String]) -> Self {
+        Self {
+            hint: unprotect_hint(names),
+            ..Self::refused(UNPROTECTED)
+        }
+    }
+
     /// True if the object already exists or was changed concurrently. A pending confirmation has
     /// the same exit code, but is not a collision.
     pub(crate) fn is_collision(&self) -> bool {
@@ -211,10 +222,10 @@ impl CommandError {
             );
         };
 
-        let hint = gate::flag(&unprotect).map(|flag| format!("if you mean that, add {flag}"));
+        let hint = unprotect_hint(&unprotect);
         let mut text = if hint.is_some() {
             // The detail has advice for clients of the API.
-            "this change ends a protection; nothing was changed".to_owned()
+            UNPROTECTED.to_owned()
         } else if detail.is_empty() {
             // The title only repeats the status.
             title
@@ -231,6 +242,10 @@ impl CommandError {
             ..Self::new(exit, text).with_violations(violations)
         }
     }
+}
+
+fn unprotect_hint(names: &[String]) -> Option<String> {
+    gate::flag(names).map(|flag| format!("if you mean that, add {flag}"))
 }
 
 impl From<model_files::Error> for CommandError {

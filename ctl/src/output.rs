@@ -6,6 +6,7 @@ pub(crate) mod diff;
 pub(crate) mod fit;
 pub(crate) mod guide;
 pub(crate) mod number;
+pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod tokens;

@@ -8,6 +8,7 @@ mod certificates;
 mod cluster;
 mod doctor;
 mod explain;
+mod files;
 mod history;
 mod keys;
 mod leases;
@@ -35,9 +36,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
-    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, leases::*,
-    login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*,
-    rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, unprotected::*, waf::*,
+    cache::*, certificates::*, cluster::*, doctor::*, explain::*, files::*, history::*, keys::*,
+    leases::*, login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*,
+    requests::*, rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, unprotected::*,
+    waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
@@ -114,6 +116,9 @@ pub struct ApplyRequest {
     /// Only return the changes, without applying them.
     #[serde(default)]
     pub dry_run: bool,
+    /// For a dry run: the versions of files that the document names, but that are not uploaded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<PlannedVersion>,
 }
 
 /// The result of a write request.
@@ -200,6 +205,9 @@ pub struct Step {
     /// The fields after the write; missing for a deleted object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Value>,
+    /// For a schema, a rule set or a site: how its files change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<FileChanges>,
 }
 
 /// A request that issues an API key.

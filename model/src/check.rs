@@ -14,6 +14,7 @@ mod certificate;
 mod compose;
 mod counts;
 mod empty_keys;
+mod files;
 mod floating_ip;
 pub mod foreign_syntax;
 mod health;
@@ -164,6 +165,11 @@ pub fn check_applied(
             violations.push(violation);
         }
         check_object(after, *kind, name, &mut violations);
+        if *kind == Kind::Site
+            && let Some(site) = after.sites.get(name)
+        {
+            files::check_site([before, after], name, &site.spec, &mut violations);
+        }
 
         // The remaining rules don't apply to objects that a Kubernetes controller generates. In the
         // Gateway API, all values are literal, and the controller limits the regexes of each route.
@@ -180,6 +186,7 @@ pub fn check_applied(
         }
     }
 
+    files::check_served_files(after, change, &mut violations);
     plaintext::check(before, after, change, catalog, &mut violations);
     check_relations(after, change, catalog, &mut violations);
     violations.list
@@ -224,6 +231,7 @@ fn check_relations(
     violations: &mut Violations,
 ) {
     references::check(after, change, catalog, violations);
+    files::check_versions(after, change, violations);
     registry::check_secrets(after, change, violations);
     target::check_services(after, change, violations);
     replaced::check(after, change, violations);
@@ -273,8 +281,16 @@ fn check_object(
         Kind::Registry => registry::check(name, &config.registries.get(name)?.spec, violations),
         Kind::Team => team::check(name, &config.teams.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
+        Kind::Schema => {
+            let schema = &config.schemas.get(name)?.spec;
+            files::check_policy_files(config, kind, name, schema, violations);
+        }
+        Kind::RuleSet => {
+            let rules = &config.rule_sets.get(name)?.spec;
+            files::check_policy_files(config, kind, name, rules, violations);
+        }
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
-        Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Sso => {}
+        Kind::Secret | Kind::Revocation | Kind::Site | Kind::Sso => {}
     }
     Some(())
 }

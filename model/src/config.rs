@@ -18,9 +18,10 @@ use serde_json::Value;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::{Difference, StoredObject};
 use crate::{
-    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
-    NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
-    Sink, Sso, TcpRoute, Team, Upstream,
+    Certificate, Consumer, Drains, Entry, FloatingIp, Group, Key, Kind, Leases, Name, NamedSecret,
+    Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
+    Sink, Site, Sso, TcpRoute, Team, Upstream,
+    files::Contents,
     host_matches::{self, HostMatchIndex},
     key::{Keys, StoredKey},
     objects::Diff,
@@ -105,9 +106,11 @@ pub struct Config {
     /// Keys that the cluster creates and rotates itself.
     pub rotating_keys: Objects<RotatingKey>,
     /// Descriptions of APIs.
-    pub schemas: Objects<FileSet>,
+    pub schemas: Objects<PolicyFiles>,
     /// Rules of the firewall.
-    pub rule_sets: Objects<FileSet>,
+    pub rule_sets: Objects<PolicyFiles>,
+    /// Files that routes serve.
+    pub sites: Objects<Site>,
     /// Receivers of traces and log lines.
     pub sinks: Objects<Sink>,
     /// Policies that requests need, whichever route takes them.
@@ -133,6 +136,8 @@ pub struct Config {
     pub leases: Leases,
     /// The progress of canaries. It also changes without a new revision.
     pub canaries: Canaries,
+    /// The files that objects can name. They also change without a new revision.
+    pub contents: Contents,
     /// A copy of [`Cluster::team_starts_s`](crate::cluster::Cluster::team_starts_s).
     pub team_starts_s: Arc<BTreeMap<Name, u64>>,
     /// The revision whose changes this config leaves out, because another node serves them first.
@@ -174,6 +179,7 @@ macro_rules! with_objects {
             Kind::FloatingIp => { let $map = $($config)+.floating_ips; $use }
             Kind::Sso => { let $map = $($config)+.sso; $use }
             Kind::Registry => { let $map = $($config)+.registries; $use }
+            Kind::Site => { let $map = $($config)+.sites; $use }
             Kind::Team => { let $map = $($config)+.teams; $use }
         }
     };

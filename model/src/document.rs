@@ -9,7 +9,11 @@ mod parts;
 mod reader;
 mod text;
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde_json::{Map, Value};
 
@@ -20,7 +24,7 @@ pub use self::{
     text::parse,
 };
 use crate::{
-    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Violation, block, credential,
+    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Violation, block, credential, files,
     kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
     pem_fields,
     policy::NoPolicyTypes,
@@ -37,13 +41,11 @@ pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 pub const SCHEMA_FIELD: &str = "$schema";
 
 /// The commands that manage the kinds that documents can't contain, by plural kind name.
-const COMMANDS: [(&str, &str); 6] = [
+const COMMANDS: [(&str, &str); 4] = [
     ("keys", "gwctl key create"),
     ("certificates", "gwctl certificate add"),
     ("secrets", "gwctl secret set"),
     ("revocations", "gwctl revocation add"),
-    ("schemas", "gwctl schema set"),
-    ("rule_sets", "gwctl rule-set set"),
 ];
 
 /// The objects of a document in canonical JSON.
@@ -51,6 +53,8 @@ const COMMANDS: [(&str, &str); 6] = [
 pub struct Document {
     /// The objects by kind, in the order of [`Kind::ALL`], and name.
     pub objects: BTreeMap<(Kind, Name), Arc<[u8]>>,
+    /// The kinds for which the document has a key, also without objects.
+    pub sections: BTreeSet<Kind>,
 }
 
 /// An object with errors.
@@ -92,6 +96,14 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         return Err(InvalidObject {
             violations: vec![Violation::new(path, message)],
             rest,
+        });
+    }
+
+    if kind.has_texts() && value.get("packed").is_some() {
+        let message = unknown_field("packed", &["from", "digest", "skip_unsupported"]);
+        return Err(InvalidObject {
+            violations: vec![Violation::new(format!("{path}.packed"), message)],
+            rest: canonical(&Value::Null),
         });
     }
 
@@ -216,6 +228,7 @@ impl Document {
                 }
                 continue;
             };
+            document.sections.insert(kind);
             match value {
                 Value::Object(objects) => {
                     document.read_kind(kind, objects, &normalizer, &mut violations);
@@ -281,7 +294,9 @@ impl Document {
         for kind in DOCUMENT_KINDS {
             let mut objects = Map::new();
             for name in owned_names(config, kind, owner) {
-                if let Some(stored) = config.get(kind, &name) {
+                if let Some(stored) = config.get(kind, &name)
+                    && !files::is_packed(kind, &stored.doc)
+                {
                     let object = serde_json::from_slice(&stored.doc).unwrap_or_default();
                     objects.insert(name.to_string(), object);
                 }
@@ -319,18 +334,30 @@ impl Document {
         }
     }
 
+    /// Returns the kinds with files for which the document has no key. Commands such as
+    /// `gwctl schema set` manage these.
+    pub fn unmanaged_kinds(&self) -> impl Iterator<Item = Kind> {
+        let kinds = DOCUMENT_KINDS.into_iter();
+        kinds.filter(|kind| kind.has_files() && !self.sections.contains(kind))
+    }
+
     /// Returns the operations that delete the objects of `owner` which this document lacks. The
-    /// kinds in `keep` stay, and so do the kinds that documents can't have.
+    /// kinds in `keep` stay, and so do the [unmanaged](Self::unmanaged_kinds) kinds.
     pub fn prune(&self, config: &Config, owner: Owner<'_>, keep: &[Kind]) -> Vec<Op> {
         let mut ops = Vec::new();
         // Delete objects before the objects that they refer to.
         for kind in DOCUMENT_KINDS.into_iter().rev() {
-            if keep.contains(&kind) {
+            if keep.contains(&kind) || self.unmanaged_kinds().any(|unmanaged| unmanaged == kind) {
                 continue;
             }
             for name in owned_names(config, kind, owner) {
-                if !self.objects.contains_key(&(kind, name.clone())) {
-                    ops.push(Op::Delete { kind, name });
+                if self.objects.contains_key(&(kind, name.clone())) {
+                    continue;
+                }
+                // No export has a packed object, and no revert could bring it back.
+                let deletion = Op::Delete { kind, name };
+                if config.keeps_history_of(&deletion) {
+                    ops.push(deletion);
                 }
             }
         }

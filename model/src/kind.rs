@@ -4,17 +4,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
-use crate::file_set;
-
 /// The maximum size of an object in bytes of canonical JSON.
 pub const OBJECT_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a schema or a rule set in the packed form.
+pub const PACKED_BYTES_MAX: usize = 8 << 20;
 /// The version of the document format.
 pub(crate) const DOCUMENT_VERSION: u64 = 1;
 /// The kinds of objects in a document. The others contain secrets, are generated or grant
 /// access to the admin API, so they have their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 11] = [
+pub(crate) const DOCUMENT_KINDS: [Kind; 14] = [
     Kind::Registry,
     Kind::Upstream,
+    Kind::Schema,
+    Kind::RuleSet,
+    Kind::Site,
     Kind::Policy,
     Kind::Group,
     Kind::Consumer,
@@ -26,7 +29,7 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 11] = [
     Kind::Team,
 ];
 /// The kinds of objects that a team can own.
-const TEAM_KINDS: [Kind; 8] = [
+const TEAM_KINDS: [Kind; 9] = [
     Kind::Route,
     Kind::Upstream,
     Kind::Policy,
@@ -35,6 +38,7 @@ const TEAM_KINDS: [Kind; 8] = [
     Kind::Key,
     Kind::Secret,
     Kind::Schema,
+    Kind::Site,
 ];
 
 /// The kinds of objects in a [`Config`](crate::Config).
@@ -79,9 +83,9 @@ pub enum Kind {
     Revocation,
     /// [`RotatingKey`](crate::RotatingKey).
     RotatingKey,
-    /// Descriptions of APIs: a [`FileSet`](crate::FileSet).
+    /// Descriptions of APIs: [`PolicyFiles`](crate::PolicyFiles).
     Schema,
-    /// Rules of the firewall: a [`FileSet`](crate::FileSet).
+    /// Rules of the firewall: [`PolicyFiles`](crate::PolicyFiles).
     RuleSet,
     /// [`Sink`](crate::Sink).
     Sink,
@@ -95,6 +99,8 @@ pub enum Kind {
     Registry,
     /// [`Team`](crate::Team).
     Team,
+    /// [`Site`](crate::Site).
+    Site,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -112,7 +118,8 @@ macro_rules! with_type {
             Kind::Secret => $use!(NamedSecret),
             Kind::Revocation => $use!(Revocation),
             Kind::RotatingKey => $use!(RotatingKey),
-            Kind::Schema | Kind::RuleSet => $use!(FileSet),
+            Kind::Schema | Kind::RuleSet => $use!(PolicyFiles),
+            Kind::Site => $use!(Site),
             Kind::Sink => $use!(Sink),
             Kind::Requirement => $use!(Requirement),
             Kind::FloatingIp => $use!(FloatingIp),
@@ -127,8 +134,8 @@ pub(crate) use with_type;
 
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
-    /// refer to certificates and registries, upstreams and policies to secrets, and policies to
-    /// groups, consumers and file sets.
+    /// refer to certificates and registries, upstreams and policies to secrets, routes to sites,
+    /// and policies to groups, consumers, schemas and rule sets.
     pub const ALL: [Self; Kind::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the same length");
 
@@ -159,6 +166,7 @@ impl Kind {
             Self::Sso => "sso",
             Self::Registry => "registries",
             Self::Team => "teams",
+            Self::Site => "sites",
         }
     }
 
@@ -188,26 +196,30 @@ impl Kind {
     /// True if only the gateway itself writes objects of this kind, because it chooses their names
     /// or their content.
     pub fn is_generated(self) -> bool {
-        matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_files()
+        matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_texts()
     }
 
-    /// True if objects of this kind are [`FileSet`](crate::FileSet)s, which can be larger than
-    /// others.
+    /// True if objects of this kind name [files](crate::files).
     pub fn has_files(self) -> bool {
+        self.has_texts() || self == Self::Site
+    }
+
+    /// True if objects of this kind are [`PolicyFiles`](crate::PolicyFiles).
+    pub fn has_texts(self) -> bool {
         matches!(self, Self::Schema | Self::RuleSet)
     }
 
     /// True if objects of this kind can be too large for one record of the store
     /// (docs/design/config.md#large-objects).
     pub fn is_stored_in_parts(self) -> bool {
-        self.has_files() || self == Self::Certificate
+        self.has_texts() || self == Self::Certificate
     }
 
     /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The
     /// revocation lists of a certificate don't count.
     pub fn bytes_max(self) -> usize {
-        if self.has_files() {
-            file_set::PACKED_BYTES_MAX
+        if self.has_texts() {
+            PACKED_BYTES_MAX
         } else {
             OBJECT_BYTES_MAX
         }

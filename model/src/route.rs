@@ -45,7 +45,7 @@ pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 const BODY_BYTES_MAX: usize = 24 << 10;
 
 /// A route for HTTP requests. It needs exactly one action: `upstream`, `upstreams`, `redirect`,
-/// `respond` or `compose`.
+/// `respond`, `compose` or `site`.
 ///
 /// If several routes match a request, the most specific one is used, as in the Kubernetes Gateway
 /// API (HTTPRoute, v1). These criteria are compared in this order:
@@ -65,6 +65,7 @@ const BODY_BYTES_MAX: usize = 24 << 10;
     {"required": ["redirect"]},
     {"required": ["respond"]},
     {"required": ["compose"]},
+    {"required": ["site"]},
 ]))]
 pub struct Route {
     /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`). The
@@ -152,6 +153,10 @@ pub struct Route {
     /// Send requests to several upstreams, and build one response from theirs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<Box<Compose>>,
+    /// Serve the files of this site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 4))]
+    pub site: Option<Name>,
     /// The rule in Kubernetes from which the controller has generated this route. Nobody else can
     /// set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -131,6 +131,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::RotatingKey => "Keys that the cluster creates and rotates itself, by id.",
         Kind::Schema => "Descriptions of APIs, by name.",
         Kind::RuleSet => "Rules of the firewall, by name.",
+        Kind::Site => "Files that routes serve, such as web apps, by name.",
         Kind::Sink => "Receivers of traces, log lines and notifications, by name.",
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
         Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",
@@ -165,6 +166,9 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
             && let Some(level) = definition.get(marks::MARK)
         {
             schema[marks::MARK] = level.clone();
+        }
+        if kind.has_texts() {
+            schema[marks::MARK] = crate::files::FILES_LEVEL.into();
         }
         fields.insert(kind.plural().to_owned(), schema);
     }

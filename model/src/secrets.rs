@@ -172,6 +172,7 @@ impl Inventory {
                 Kind::Revocation
                 | Kind::Schema
                 | Kind::RuleSet
+                | Kind::Site
                 | Kind::Requirement
                 | Kind::FloatingIp
                 | Kind::Sso

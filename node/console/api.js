@@ -192,6 +192,9 @@ export const list = (kind, query) => get(kind, { to_s: query.traffic && fixedRan
  */
 export const object = (kind, name) => get(`${kind}/${segment(name)}`);
 
+/** @param {string} site @returns {Promise<Api.ListedFiles>} */
+export const siteFiles = (site) => get(`files/sites/${segment(site)}`);
+
 /** @param {Query} query @returns {Promise<Api.HistoryReport>} */
 export const history = (query) => get("history", query);
 

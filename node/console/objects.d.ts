@@ -22,6 +22,9 @@ export type ShownCertificate = {
 /** A schema or a rule set as the admin API shows it: the size of each file in bytes. */
 export type ShownFiles = { files: Record<string, number> };
 
+/** A site as the admin API shows it, with the number of its files and their total size. */
+export type ShownSite = { digest: string; file_count: number; bytes: number };
+
 /** The parts of a JSON schema that the console reads. */
 export type JsonSchema = {
   $ref?: string;
@@ -52,5 +55,6 @@ export interface Specs {
   secrets: object;
   schemas: ShownFiles;
   rule_sets: ShownFiles;
+  sites: ShownSite;
   revocations: object;
 }

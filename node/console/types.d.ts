@@ -320,9 +320,20 @@ export type FailedRequests = {
   silent?: Array<NodeId>;
 };
 
+export type FileChanges = {
+  added: number;
+  changed: number;
+  deleted: number;
+  examples: Array<string>;
+};
+
 export type FormerNode = {
   id: NodeId;
   name: string;
+};
+
+export type FoundChunks = {
+  chunks: Array<string>;
 };
 
 export type FoundProblem = {
@@ -421,7 +432,7 @@ export type KeyRotation = {
   old_expires_at_s: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team" | "site";
 
 export type KubernetesOrigin = {
   created_s: number;
@@ -454,6 +465,16 @@ export type LimitReportItem = {
   refused: number;
   remaining: number;
   requests: number;
+};
+
+export type ListedFile = {
+  bytes: number;
+  chunks: Array<string>;
+};
+
+export type ListedFiles = {
+  digest: string;
+  files: Record<string, ListedFile>;
 };
 
 export type Listener = "proxy" | "proxy-tls";
@@ -519,6 +540,10 @@ export type Mirror = {
 
 export type MirrorChanges = {
   headers?: HeaderChanges;
+};
+
+export type MissingChunks = {
+  digests: Array<string>;
 };
 
 export type NewAdminToken = {
@@ -587,6 +612,7 @@ export type Object = {
 export type ObjectChange = {
   after?: unknown;
   before?: unknown;
+  files?: FileChanges;
   kind: Kind;
   name: string;
   verb: Verb;
@@ -907,6 +933,7 @@ export type Route = {
   request?: RequestChanges;
   respond?: Respond;
   response?: ResponseChanges;
+  site?: string;
   timeout?: RouteTimeout;
   upstream?: string;
   upstreams?: Array<SplitUpstream>;
@@ -1184,6 +1211,7 @@ export type TransferStatus = {
 export type Trial = {
   calls: Array<TrialCall>;
   cause?: string;
+  file?: string;
   policy?: string;
   problems?: Array<string>;
   reason?: string;

@@ -2,15 +2,16 @@
 
 mod folder;
 pub(crate) mod schedule;
+pub(crate) mod side_folder;
 
 use std::{io, os::unix::fs::FileExt};
 
 use crate::traffic::backup::Export;
 
-/// The chunk size for copying a backup.
-pub(crate) const PART_BYTES: usize = 64 << 10;
+/// How much of a backup is copied at once. A chunk of the config's files is read for each part.
+pub(crate) const PART_BYTES: usize = model::files::CHUNK_BYTES + (1 << 10);
 
-/// A backup that is not encrypted, in two temporary files of the data directory.
+/// A backup that is not encrypted, in files of the data directory.
 pub(crate) struct Content {
     /// The traffic statistics, which come first in the backup.
     pub(crate) traffic: Export,
@@ -21,7 +22,7 @@ pub(crate) struct Content {
 impl Content {
     /// The size of the backup.
     pub(crate) fn bytes(&self) -> u64 {
-        self.traffic.bytes + self.state.bytes
+        self.traffic.bytes + self.state.bytes()
     }
 
     /// Reads from byte `offset` on. Returns the number of bytes read, which is 0 at the end.

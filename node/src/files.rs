@@ -9,7 +9,7 @@
 //! change. So a service file must change to `run` when the cluster grows.
 //!
 //! `gwnode check` runs the checks of `apply` on an empty config, with a stand-in for each secret.
-//! So it can't check the content of a secret, schema or rule set.
+//! So it can't check the content of a secret, or files that no `from` of the documents names.
 
 pub(crate) mod check;
 mod follow;
@@ -18,7 +18,7 @@ pub(crate) mod serve;
 mod watch;
 
 use clap::Args;
-use model_files::{Origins, ValueOptions};
+use model_files::{Draft, MergedDocument, ValueOptions};
 
 /// The files of one document, with the options of `gwctl apply`.
 #[derive(Debug, Clone, Args)]
@@ -42,17 +42,21 @@ impl Files {
         [self.file.as_slice(), self.values.files()].concat()
     }
 
-    /// Returns the merged document as JSON, or all errors with their files.
-    fn read(&self) -> Result<(String, Origins), Vec<String>> {
-        match model_files::document(&self.file, &self.values) {
-            Ok(merged) => Ok((merged.json.unwrap_or_default(), merged.origins)),
-            Err(error) if !error.lines.is_empty() => Err(error.lines),
-            Err(model_files::Error {
-                text,
-                hint: Some(hint),
-                ..
-            }) => Err(vec![format!("{text}: {hint}")]),
-            Err(error) => Err(vec![error.text]),
-        }
+    /// Returns the merged document with the files that it names, or all errors.
+    fn read(&self) -> Result<MergedDocument, Vec<String>> {
+        self.read_draft()?.finish().map_err(error_lines)
+    }
+
+    /// Returns the merged document, without reading the files that it names.
+    fn read_draft(&self) -> Result<Draft, Vec<String>> {
+        Draft::read(&self.file, &self.values).map_err(error_lines)
+    }
+}
+
+fn error_lines(error: model_files::Error) -> Vec<String> {
+    if error.lines.is_empty() {
+        vec![error.to_string()]
+    } else {
+        error.lines
     }
 }

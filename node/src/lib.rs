@@ -12,6 +12,7 @@
 //! | `floating_ips` | takes and hands over floating IPs, with the announcer |
 //! | `notify` | notifications to webhooks |
 //! | `registries` | runs the clients of Kubernetes and Consul, and the controller |
+//! | `uploads` | stores the files of the config, and deletes old ones |
 //! | `doctor` | the checks of `gwctl doctor` |
 //! | `blame` | whether a revision can be the cause of harm |
 //! | `node` | the state of a running node, as the admin API and the doctor see it |
@@ -53,6 +54,7 @@ mod tasks;
 #[doc(hidden)]
 pub mod tokens;
 mod traffic;
+mod uploads;
 mod window_limiter;
 
 pub use cli::main;

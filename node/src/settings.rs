@@ -23,7 +23,7 @@ use model::{
     settings::{
         Heading::{Backups, Forming, Logs, Memory, Node, Proxies, Traffic},
         Reader, group, list, optional,
-        parse::{duration, number_in, one_of, path, switch, text},
+        parse::{duration, number_in, one_of, path, size, switch, text},
         setting,
     },
 };
@@ -102,6 +102,11 @@ model::declare_settings! {
         /// How long open requests and connections may take to finish after a SIGTERM and
         /// `shutdown_delay`, also at a floating IP
         pub(crate) grace: Duration = setting(Proxies, duration(), "10s"),
+        /// Disk space for the platform's [files](files.md#limits): its schemas, rule sets and sites,
+        /// with their earlier versions. Use the same value on all nodes
+        pub(crate) files_bytes_max: u64 = setting(Node, size(), "1GiB"),
+        /// The same for each team
+        pub(crate) team_files_bytes_max: u64 = setting(Node, size(), "256MiB"),
         /// Disk space for the statistics of earlier [traffic](../recipes/traffic.md), at least
         /// 16MiB. If it is full, the oldest minutes are deleted first, then the oldest hours. The
         /// days of other nodes take at most half of it. `0` stores none

@@ -6,6 +6,7 @@
 
 mod base_level;
 mod call;
+mod chunk_transfer;
 mod compaction;
 mod distance;
 mod edit;
@@ -206,6 +207,8 @@ impl Consensus {
             cutoff: cutoff.clone(),
             cluster,
             probe_times: probe_times.clone(),
+            chunks: state_machine.chunks().clone(),
+            snapshots: storage.snapshots.clone(),
         };
         let raft = Raft::new(
             identity.node_id.0,
@@ -479,9 +482,20 @@ impl Consensus {
     /// # Errors
     /// [`Error::Io`] if the data directory has no space for the backup.
     pub async fn backup(&self) -> Result<Backup, Error> {
+        let pin = self.inner.state_machine.chunks().pin();
         let state = self.state();
         let snapshots = self.inner.snapshots.clone();
-        blocking::run(move || Backup::write(&state, &snapshots)).await?
+        blocking::run(move || Backup::write(state, &snapshots, pin)).await?
+    }
+
+    /// Returns the free space on the disk of this node, in bytes.
+    ///
+    /// # Errors
+    /// The error of the operating system.
+    pub async fn free_space(&self) -> Result<u64, Error> {
+        let snapshots = self.inner.snapshots.clone();
+        let free = blocking::run(move || snapshots.free_space()).await?;
+        free.map_err(|error| Error::io("the data directory", &error))
     }
 
     /// The members in the applied state, with their public keys and the addresses at which this

@@ -42,4 +42,6 @@ pub use state::{
     history::{BaseCondition, CHANGES_MAX, EVENTS_MAX, History, Past, Unconfirmed},
     types::{Command, Link, PeerNode, Request, Response},
 };
-pub use storage::{Storage, backup::Backup, restore::RestoreSource, sync::SyncCounts};
+pub use storage::{
+    Storage, backup::Backup, backup_files::BackupChunk, restore::RestoreSource, sync::SyncCounts,
+};

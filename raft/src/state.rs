@@ -6,6 +6,7 @@
 //! same change in the store.
 
 mod cluster;
+pub(crate) mod contents;
 mod encoding;
 pub(crate) mod history;
 pub(crate) mod outcomes;
@@ -59,9 +60,11 @@ const PURGE: u8 = b'p';
 const HISTORY: u8 = b'h';
 /// Parts of large objects. They are read before the objects.
 const PART: u8 = b'l';
+/// The versions and uploads of the config's files.
+const FILES: u8 = b'f';
 /// All spaces, in the order in which they are loaded. The cluster is read first, because its first
 /// record says whether this build is too old to read the rest.
-pub(crate) const SPACES: [u8; 7] = [CLUSTER, PART, OBJECT, OUTCOME, USAGE, PURGE, HISTORY];
+pub(crate) const SPACES: [u8; 8] = [CLUSTER, PART, OBJECT, FILES, OUTCOME, USAGE, PURGE, HISTORY];
 
 /// Maximum number of bytes of a document in one record: the store can't hold values of 64 KiB.
 const PART_BYTES: usize = 48 << 10;
@@ -114,6 +117,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Sso => 17,
         Kind::Registry => 18,
         Kind::Team => 19,
+        Kind::Site => 20,
     }
 }
 
@@ -200,6 +204,10 @@ impl State {
                 self.apply_usage(report, steps);
                 Response::Cluster(ClusterOutcome::Done)
             }
+            Command::Contents(holder, change) => {
+                let position = (index, Timestamp::from_millis(request.at_ms));
+                Response::Cluster(self.apply_contents_change(holder, change, position, steps))
+            }
         };
         self.update_canaries(&request.command, steps);
         self.record_cluster_event(request, &response, &mut touched);
@@ -238,6 +246,11 @@ impl State {
             return Outcome::Conflict(self.config.revision);
         }
 
+        if change.ops.iter().any(|op| self.config.lacks_files_of(op)) {
+            // The files were dropped after the leader had checked the change.
+            return Outcome::Conflict(self.config.revision);
+        }
+
         let before = self.config.clone();
         let outcome = self.config.apply(change);
         if let Outcome::Applied(_) = outcome {
@@ -247,6 +260,12 @@ impl State {
                 self.add_object_steps(kind, name, &before, steps);
             }
             self.revoke_tokens(&change.ops, steps);
+
+            let mut contents = self.config.contents.clone();
+            let at = Timestamp::from_millis(request.at_ms);
+            let records = contents.follow(&change.ops, [&before, &self.config], at);
+            self.config.contents = contents;
+            self.add_contents_steps(&records, steps);
 
             let action = rollouts::action_for_event(request);
             let mut event = event_context(request, &self.cluster);

@@ -2,7 +2,9 @@
 //! network.
 
 pub(crate) mod backup;
+pub(crate) mod backup_files;
 mod boot;
+pub(crate) mod chunks;
 pub(crate) mod disk_watch;
 pub(crate) mod high_water;
 pub(crate) mod journal;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 
 use self::{
     boot::BootIdFile,
+    chunks::ChunkStore,
     disk_watch::{DiskWatch, WatchedFiles},
     high_water::{HighWater, Mark},
     journal::{Journal, Record, SEGMENT_BYTES},
@@ -54,12 +57,13 @@ const STORE_BOOT_FILE: &str = "store-boot";
 ///
 /// - `log`: the journal with the log and the vote.
 /// - `snapshots`: the newest snapshot.
+/// - `files`: the chunks of the config's files.
 /// - `high-water`: the position that the log has reached. A log that ends earlier has lost writes.
 /// - `store`: the applied state, in sled. It is only a copy, and is rebuilt from the log and the
 ///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
 ///
-/// The cipher of the [`DataDir`] encrypts the log, the snapshots and the values in the store.
+/// The cipher of the [`DataDir`] encrypts the log, the snapshots, the chunks and the values in the store.
 pub struct Storage {
     pub(crate) log: Log,
     pub(crate) state_machine: StateMachine,
@@ -213,6 +217,8 @@ impl Storage {
         let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
+            chunks: &ChunkStore::new(Arc::new(SystemFiles), data.cipher().cloned(), dir),
+            is_read_only: true,
             last_index: choose_last_index(&journal, high_water.mark()),
         };
         loader.replay(loader.load_from_snapshot()?, None)
@@ -231,6 +237,7 @@ impl Storage {
         } = backend;
 
         // The high-water mark stays plain: it has only numbers, and is overwritten in place.
+        let chunks = ChunkStore::new(files.clone(), cipher.clone(), dir);
         let encrypted = encryption::layer(files.clone(), cipher);
         let snapshots = Snapshots::open(encrypted.clone(), dir.join(SNAPSHOTS_DIR))?;
         let journal = Arc::new(Journal::open(encrypted, dir.join(LOG_DIR), segment_bytes)?);
@@ -248,6 +255,8 @@ impl Storage {
         let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
+            chunks: &chunks,
+            is_read_only: false,
             last_index: mark.applied,
         };
         let state = match store.load(snapshots.last())? {
@@ -280,8 +289,9 @@ impl Storage {
 
         let (syncer, worker) = Syncer::new(journal.clone(), high_water);
         let log = Log::new(journal.clone(), syncer.clone());
-        cover_purged_entries(&journal, &state, &snapshots)?;
-        let state_machine = StateMachine::new(store, syncer.clone(), snapshots.clone(), state);
+        cover_purged_entries(&journal, &state, &snapshots, &chunks)?;
+        let state_machine =
+            StateMachine::new(store, syncer.clone(), snapshots.clone(), chunks, state);
         let storage = Self {
             log,
             state_machine,
@@ -324,6 +334,9 @@ impl Storage {
 struct StateLoader<'a> {
     journal: &'a Journal,
     snapshots: &'a Snapshots,
+    chunks: &'a Arc<ChunkStore>,
+    /// True if no chunk may be written.
+    is_read_only: bool,
     /// The index of the last entry to apply.
     last_index: Option<u64>,
 }
@@ -338,6 +351,7 @@ impl StateLoader<'_> {
 
     /// Applies the missing entries of the log to this state, and to the store if there is one.
     fn replay(&self, mut state: State, store: Option<&StoreWriter>) -> Result<State, Error> {
+        state.config.contents.set_disk(self.chunks.clone());
         let Some(last_index) = self.last_index else {
             return Ok(state);
         };
@@ -352,7 +366,11 @@ impl StateLoader<'_> {
                 // A gap in the log, which is reported below.
                 return Ok(());
             }
-            state.apply(&entry, &mut steps);
+            if self.is_read_only {
+                self.chunks.apply_without_writing(&mut state, &entry);
+            } else {
+                self.chunks.apply(&mut state, &entry, &mut steps)?;
+            }
             next += 1;
             match store {
                 Some(store) if next > last_index || store.is_batch_full(&steps) => {
@@ -411,6 +429,7 @@ fn cover_purged_entries(
     journal: &Journal,
     state: &State,
     snapshots: &Snapshots,
+    chunks: &ChunkStore,
 ) -> Result<(), Error> {
     let last_in_log = journal.last().map(wire::read_log_id);
     // If the state is ahead of the log, the log lacks all entries up to the applied one.
@@ -420,6 +439,7 @@ fn cover_purged_entries(
         journal.purged().map(wire::read_log_id)
     };
     if last_missing > snapshots.last() {
+        chunks.sync_for(state)?;
         snapshots.write(state)?;
     }
     Ok(())

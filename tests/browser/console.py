@@ -9,8 +9,10 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from contextlib import contextmanager
+from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
 
@@ -30,6 +32,7 @@ PAGES = [
     ("?page=config", "Policies", "rate-limit"),
     ("?page=config&kind=certificate", "Certificates", "gwctl certificate add"),
     ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
+    ("?page=config&kind=site", "Sites", "gwctl site set"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
     ("?page=object&kind=group&name=partners", "partners", "create upstream shop"),
@@ -313,6 +316,40 @@ def adds_a_route_a_consumer_and_a_key(ana):
     made = json.loads(shell("gwctl route get cart -o json"))
     shell(f"gwctl revert {made['changed']} --yes && {command} --wait all --yes")
     assert json.loads(shell("gwctl route get cart -o json"))["spec"] == made["spec"], f"{command} does something else"
+
+
+def serves_a_site_and_edits_it(ana):
+    with tempfile.TemporaryDirectory() as folder:
+        for name in ["index.html", MARKUP]:
+            Path(folder, name).write_text("hello")
+        revision = json.loads(shell(f"gwctl site set manual {folder} --wait all -o json"))["revision"]
+    ana.open(f"?page=revision&revision={revision}", f"Revision {revision}")
+    ana.sees("Files: 2 added")
+    ana.sees(MARKUP)
+    assert ana.page.locator("main img").count() == 0
+
+    ana.open("?page=routes", "Routes")
+    ana.begin("Add a route")
+    ana.write("Name", "manual")
+    ana.write("Hosts", "manual.example")
+    ana.press("Review")
+    ana.sees("or choose a site")
+    ana.reach("combobox", "Serve a site")
+    ana.page.keyboard.press("End")
+    ana.press("Review")
+    assert "--site manual" in apply_reviewed(ana, "site: manual")
+    ana.close_dialog()
+
+    ana.open("?page=object&kind=site&name=manual", "manual")
+    ana.sees("Used by manual")
+    ana.sees(f"/{MARKUP}")
+    assert ana.page.locator("main img").count() == 0
+    ana.begin("Edit YAML")
+    text = ana.dialog.get_by_role("textbox").input_value()
+    ana.write("YAML", text + "\n    fallback: /index.html")
+    ana.press("Review")
+    apply_reviewed(ana, "+ fallback: /index.html")
+    ana.close_dialog()
 
 
 def adds_policies_from_examples(ana):
@@ -761,6 +798,7 @@ def every_page():
         adds_a_route_a_consumer_and_a_key(ana)
         adds_policies_from_examples(ana)
         protects_a_route_and_tunes_its_policies(ana, key)
+        serves_a_site_and_edits_it(ana)
         # The page of a new object can load before this node has the change. It then loads again.
         ana.check_log(404)
         deletes_a_consumer_with_its_keys(ana)

@@ -169,6 +169,16 @@ def fill_spool(node: Node, services: Services) -> None:
     get(node, "/logged", 200)
 
 
+def add_site() -> None:
+    """Leaves the chunks of two versions. Only the earlier one has `/assets/app-1.js`."""
+    for release in 1, 2:
+        assets = Path(f"dist-{release}/assets")
+        assets.mkdir(parents=True)
+        (assets / f"app-{release}.js").write_text(f"script {release}")
+        gwctl(f"site set app dist-{release} --assets /assets")
+    gwctl("route add app --host app.example --path /assets --site app --wait all")
+
+
 def record_present(node: Node) -> dict[str, Any]:
     """Adds the files of a running node, and returns what the tests expect of them."""
     services = Services()
@@ -187,6 +197,7 @@ def record_present(node: Node) -> dict[str, Any]:
         gwctl("apply -f - --wait all", CONFIG.replace("$TARGETS", targets).replace("$SERVICES", services.address))
         wait_until("the webhook is notified of the crash", lambda: node.has("notifications"))
 
+        add_site()
         get(node, "/limited", 200)
         fill_spool(node, services)
         cookies = log_in(node)

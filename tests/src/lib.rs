@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod dns;
 pub mod docker;
 pub mod floating;
+pub mod folders;
 pub mod gwctl;
 pub mod history;
 pub mod http;

@@ -18,6 +18,7 @@ mod rewrite;
 mod scope;
 mod search;
 mod server;
+mod site;
 mod syntax;
 mod unsupported;
 mod upstream;
@@ -74,11 +75,13 @@ pub fn nginx(
 
     // Only the most public `listen` directives remain, but the nodes need the ports of all.
     let written: Vec<_> = named(&http, "server").map(listen::tcp_listeners).collect();
+    let root = named(&http, "root").next().cloned();
     for server in http.iter_mut().filter(|block| block.name == "server") {
         listen::keep_most_public(server);
         rewrite::remove_after_break(server);
         server::replace_own_name(server);
         rewrite::number_groups(server);
+        site::add_default_location(server, root.as_ref());
     }
 
     let mut nginx = Nginx {

@@ -27,8 +27,9 @@ use crate::{
 };
 
 /// The kinds of objects in their order in the document. Certificates are only in the script.
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::Upstream,
+    Kind::Site,
     Kind::Policy,
     Kind::Group,
     Kind::Consumer,
@@ -411,8 +412,9 @@ impl Output {
 
     /// Returns the violations that `gwnode check` would report.
     fn violations(&self) -> Vec<model::Violation> {
-        let value = self.to_json();
-        let config = self.placeholder_config();
+        let mut value = self.to_json();
+        let mut config = self.placeholder_config();
+        assume_uploads(&mut value, &mut config);
         let (document, mut violations) =
             document::Document::read_leniently(&value.to_string(), &config, &NoPolicyTypes);
         let change = document.change(&config);
@@ -444,6 +446,26 @@ impl Output {
             ops: outside.collect(),
         });
         config
+    }
+}
+
+/// Replaces `from` of each site with the digest of a placeholder, as `gwctl apply` does with the
+/// real files. An import reads no folder, because it may run on another machine.
+fn assume_uploads(document: &mut Value, config: &mut Config) {
+    let sites = document.get_mut("sites").and_then(Value::as_object_mut);
+    for (name, site) in sites.into_iter().flatten() {
+        let Ok(name) = Name::new(name) else {
+            continue;
+        };
+        let holder = config.holder_of(&name);
+        let page = site["fallback"].as_str().unwrap_or("/index.html");
+        let files = [(page.trim_start_matches('/'), b"page".as_slice())];
+        if let Ok(digest) = config.contents.assume_files(&holder, files)
+            && let Some(fields) = site.as_object_mut()
+        {
+            fields.remove("from");
+            fields.insert("digest".to_owned(), json!(digest));
+        }
     }
 }
 

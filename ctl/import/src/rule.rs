@@ -88,7 +88,7 @@ pub(crate) struct Treatment {
     /// The `Host` for the upstream.
     pub(crate) host: Option<String>,
     pub(crate) rewrite: Rewrite,
-    /// The fields `upstream`, `upstreams`, `mirror`, `timeout`, `redirect` or `respond`.
+    /// The fields `upstream`, `upstreams`, `mirror`, `timeout`, `site`, `redirect` or `respond`.
     pub(crate) action: Map<String, Value>,
 }
 

@@ -64,6 +64,7 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
     let kind_of_argument = move |argument: &str| match argument {
         "name" => kind,
         "upstream" => Some(Kind::Upstream),
+        "site" => Some(Kind::Site),
         "policy" => Some(Kind::Policy),
         "group" => Some(Kind::Group),
         "consumer" => Some(Kind::Consumer),

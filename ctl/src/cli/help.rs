@@ -44,7 +44,7 @@ const GROUPS: [(&str, &str); 5] = [
     ),
     (
         "Routing",
-        "route tcp-route upstream registry policy requirement certificate schema rule-set sink",
+        "route tcp-route upstream site registry policy requirement certificate schema rule-set sink",
     ),
     ("Access", "consumer group key secret revocation issuer"),
     (

@@ -3,16 +3,19 @@
 use clap::Args;
 use model::{
     Kind,
-    api::{self, ApplyRequest},
+    api::{ApplyRequest, CommonParameters},
 };
 use model_files::MergedDocument;
 
 use crate::{
-    client::{Call, Client},
-    command::write::{GuardOptions, WriteOptions},
+    client::Client,
+    command::{
+        upload::DocumentChange,
+        write::{GuardOptions, WriteOptions},
+    },
     error::CommandError,
     global::Global,
-    input::{self, Origins, ValueOptions},
+    input::{self, ValueOptions},
     output::{self, changes::report_plan},
     text::sanitize,
 };
@@ -27,7 +30,8 @@ struct Document {
     #[command(flatten)]
     values: ValueOptions,
     /// Delete all objects that are not in the document, except keys, certificates and the objects
-    /// of other owners.
+    /// of other owners. Sites, schemas and rule sets are only deleted if the document has their
+    /// key.
     #[arg(long)]
     prune: bool,
     /// With --prune: delete no objects of this kind, such as `consumers`. Separate several with
@@ -56,16 +60,21 @@ pub(super) fn parse_kept_kind(text: &str) -> Result<Kind, String> {
 }
 
 impl Document {
-    /// Reads the files. The origins map each part of the document to its file and line.
-    fn read_request(&self) -> Result<(ApplyRequest, Origins), CommandError> {
-        let MergedDocument { json, origins } = input::document(&self.file, &self.values)?;
-        let request = ApplyRequest {
+    /// Reads the documents and the files that they name, and prints the warnings about those.
+    fn read(&self) -> Result<MergedDocument, CommandError> {
+        let merged = input::document(&self.file, &self.values)?;
+        output::warn(&merged.warnings);
+        Ok(merged)
+    }
+
+    fn request(&self, json: Option<String>) -> ApplyRequest {
+        ApplyRequest {
             document: json.unwrap_or_default(),
             prune: self.prune,
             keep: self.keep.clone(),
             dry_run: false,
-        };
-        Ok((request, origins))
+            versions: Vec::new(),
+        }
     }
 }
 
@@ -109,20 +118,22 @@ pub(crate) struct Apply {
 impl Apply {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let (mut request, origins) = self.document.read_request()?;
-        request.dry_run = self.dry_run;
-        let parameters = self.guard_options.parameters(&self.write_options, global);
-        let call = Call::new(&api::Apply {}, &request, &parameters).if_match(self.base);
+        let merged = self.document.read()?;
+        let client = announce_cluster(global)?;
+        let change = DocumentChange {
+            client: &client,
+            request: self.document.request(merged.json),
+            files: &merged.files,
+            parameters: self.guard_options.parameters(&self.write_options, global),
+            base: self.base,
+        };
 
-        let applied = announce_cluster(global)?
-            .send(call)
-            .await
-            .map_err(|error| error.locate(&origins))?;
+        let locate = |error: CommandError| error.locate(&merged.origins);
         if self.dry_run {
-            report_plan(global.output, &applied)
-        } else {
-            self.guard_options.report(global, &applied).await
+            return report_plan(global.output, &change.plan().await.map_err(locate)?);
         }
+        let applied = change.apply().await.map_err(locate)?;
+        self.guard_options.report(global, &applied).await
     }
 }
 
@@ -139,12 +150,19 @@ pub(crate) struct Plan {
 impl Plan {
     /// Shows all objects that would change, with their changed fields.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let (mut request, origins) = self.document.read_request()?;
-        request.dry_run = true;
-        let planned = announce_cluster(global)?
-            .call_with(&api::Apply {}, &request)
+        let merged = self.document.read()?;
+        let client = announce_cluster(global)?;
+        let change = DocumentChange {
+            client: &client,
+            request: self.document.request(merged.json),
+            files: &merged.files,
+            parameters: CommonParameters::default(),
+            base: None,
+        };
+        let planned = change
+            .plan()
             .await
-            .map_err(|error| error.locate(&origins))?;
+            .map_err(|error| error.locate(&merged.origins))?;
 
         report_plan(global.output, &planned)?;
         if self.exit_code && !planned.steps.is_empty() {

@@ -86,6 +86,7 @@ impl Explain {
         let MergedDocument {
             json: document,
             origins,
+            ..
         } = input::document(&self.file, &self.values)?;
         let request = ExplainRequest {
             method: self.method,

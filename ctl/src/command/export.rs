@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::{
     client::Client,
-    command::object::list_with,
-    error::CommandError,
+    command::{files::own_fields, object::list_with},
+    error::{CommandError, NOT_FOUND},
     global::Global,
     output::{self, Format},
 };
@@ -91,9 +91,19 @@ async fn export_all_owners(client: &Client) -> Result<Value, CommandError> {
                 limit: Some(PAGE_SIZE),
                 ..ListObjects::new(kind)
             };
-            for object in Box::pin(list_with(client, list)).await?.items {
-                document[kind.plural()][object.name.as_str()] = object.spec;
-                versions.push((kind, object.name, object.changed));
+            let objects = match Box::pin(list_with(client, list)).await {
+                // 0.4.0 has no sites.
+                Err(error) if kind == Kind::Site && error.exit == NOT_FOUND => continue,
+                listing => listing?.items,
+            };
+            for object in objects {
+                // Below feature level 4, files have no digest, so no document can name them.
+                if kind.has_files() && object.spec["digest"].is_null() {
+                    continue;
+                }
+                let name = object.name.clone();
+                versions.push((kind, name.clone(), object.changed));
+                document[kind.plural()][name.as_str()] = own_fields(object);
             }
         }
 

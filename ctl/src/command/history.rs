@@ -102,6 +102,15 @@ struct ObjectFilter {
     /// Only changes of this floating IP.
     #[arg(long, value_name = "NAME")]
     floating_ip: Option<Name>,
+    /// Only changes of this site.
+    #[arg(long, value_name = "NAME")]
+    site: Option<Name>,
+    /// Only changes of this schema.
+    #[arg(long, value_name = "NAME")]
+    schema: Option<Name>,
+    /// Only changes of this rule set.
+    #[arg(long, value_name = "NAME")]
+    rule_set: Option<Name>,
     /// Only changes of this registry.
     #[arg(long, value_name = "NAME")]
     registry: Option<Name>,
@@ -128,6 +137,9 @@ impl History {
             sink: self.object.sink,
             requirement: self.object.requirement,
             floating_ip: self.object.floating_ip,
+            site: self.object.site,
+            schema: self.object.schema,
+            rule_set: self.object.rule_set,
             registry: self.object.registry,
         };
         let report = client.call(&list).await?;

@@ -12,11 +12,12 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use clap::{Args, Subcommand};
 use model::{
-    Kind, NodeId,
+    Kind, Name, NodeId,
     api::{
         self, CommonParameters, Consistency, DeleteObject, GetObject, ListObjects, NoBody,
         WriteResult,
     },
+    owner::team_prefix,
 };
 use serde_json::Value;
 
@@ -140,14 +141,7 @@ impl<S: Spec> Verbs<S> {
                 )
                 .await
             }
-            Self::Get { name } => {
-                let get = GetObject {
-                    kind: S::KIND,
-                    name: parse_name(&name)?,
-                };
-                let object = client.call(&get).await?;
-                output::print(global.output, &object, format_object)
-            }
+            Self::Get { name } => show(global, &client, S::KIND, &name).await,
             Self::List(options) => options.run::<S>(global, &client).await,
             Self::Delete {
                 name,
@@ -167,6 +161,21 @@ impl<S: Spec> Verbs<S> {
     }
 }
 
+/// Prints an object.
+pub(crate) async fn show(
+    global: &Global,
+    client: &Client,
+    kind: Kind,
+    name: &str,
+) -> Result<(), CommandError> {
+    let get = GetObject {
+        kind,
+        name: parse_name(name)?,
+    };
+    let object = client.call(&get).await?;
+    output::print(global.output, &object, format_object)
+}
+
 /// Deletes an object of a kind that has no history, and prints the result.
 pub(crate) async fn delete(
     global: &Global,
@@ -181,7 +190,7 @@ pub(crate) async fn delete(
 }
 
 /// Returns the request that deletes an object.
-fn delete_request(
+pub(crate) fn delete_request(
     kind: Kind,
     name: &str,
     common: &CommonParameters,
@@ -291,7 +300,7 @@ async fn fetch_existing(
 }
 
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
-async fn fetch_latest(
+pub(crate) async fn fetch_latest(
     client: &Client,
     kind: Kind,
     name: &str,
@@ -301,6 +310,19 @@ async fn fetch_latest(
         Err(error) if error.exit == NOT_FOUND => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Fetches the team that owns the object `name`, unless `--team` names one. The platform needs no
+/// `--team` for a single object, but a request with a document must name the team.
+pub(crate) async fn fetch_team(global: &Global, client: &Client, name: &str) -> Option<Name> {
+    if global.team.is_some() {
+        return None;
+    }
+    let prefix = team_prefix(name)?;
+    let team = Box::pin(fetch_existing(client, Kind::Team, prefix))
+        .await
+        .ok()?;
+    Some(team.name)
 }
 
 /// Returns the parameters for a linearizable read.

@@ -23,7 +23,14 @@ use crate::{
 };
 
 /// The fields for the action of a route. A route has exactly one action.
-const ACTIONS: [&str; 5] = ["upstream", "upstreams", "redirect", "respond", "compose"];
+const ACTIONS: [&str; 6] = [
+    "upstream",
+    "upstreams",
+    "redirect",
+    "respond",
+    "compose",
+    "site",
+];
 const DEFAULT_REDIRECT_STATUS: u64 = 302;
 
 /// Commands for routes.
@@ -52,7 +59,7 @@ impl Command {
 }
 
 /// The options for a route with one match. A route needs exactly one action: `--to`, `--upstream`,
-/// `--redirect` and `--respond`.
+/// `--site`, `--redirect` or `--respond`.
 #[derive(Debug, Args)]
 pub(crate) struct RouteSpec {
     /// Replaces all hosts; `--add hosts=HOST` adds one. Host of the requests, such as `api.example`
@@ -115,6 +122,9 @@ pub(crate) struct RouteSpec {
     /// Protocol of the servers of --to. gRPC needs `http2`.
     #[arg(long, requires = "to", value_parser = PROTOCOLS)]
     protocol: Option<String>,
+    /// Serve the files of this site. `gwctl site set` uploads them.
+    #[arg(long, group = "action", value_name = "NAME")]
+    site: Option<String>,
     /// Redirect to this URL or path.
     #[arg(long, group = "action", value_name = "URL")]
     redirect: Option<String>,
@@ -199,7 +209,8 @@ Examples:
         if ACTIONS.into_iter().any(|action| spec.get(action).is_some()) {
             return Ok(());
         }
-        let hint = "use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE";
+        let hint = "use --to URL, --upstream NAME, --site NAME, --redirect URL, --respond STATUS \
+                    or -f FILE";
         Err(CommandError::usage("the route has no action").hint(hint))
     }
 
@@ -279,6 +290,8 @@ impl RouteSpec {
             set_action(spec, "upstream", json!(upstream));
         } else if !self.upstream.is_empty() {
             set_action(spec, "upstreams", parse_weighted(&self.upstream)?);
+        } else if let Some(site) = &self.site {
+            set_action(spec, "site", json!(site));
         } else if let Some(url) = &self.redirect {
             // Keep the current status of a redirect, unless an option sets a new one.
             let status = spec["redirect"]["status"].as_u64();

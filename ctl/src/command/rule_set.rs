@@ -1,10 +1,7 @@
 //! `gwctl rule-set`: WAF rule sets.
 
-use std::{collections::BTreeMap, path::Path};
-
-use base::text_file;
 use clap::{Args, Subcommand};
-use model::{Kind, file_set::UNPACKED_BYTES_MAX};
+use model::{Kind, files::Texts};
 use waf_engine::rules::{Files, Phase, Program, RuleError, RuleSet, Settings};
 
 use crate::{command::files, error::CommandError, global::Global, output};
@@ -27,6 +24,8 @@ Examples:
   gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz -f wordpress-plugin.tar.gz
   gwctl rule-set set crs -f coreruleset-4.25.0/")]
     Set(SetRules),
+    /// Show a rule set, or write its files into a folder.
+    Get(files::Get),
     /// List all rule sets.
     List,
     /// Delete a rule set that no policy refers to.
@@ -51,138 +50,25 @@ impl Command {
                 set,
                 skip_unsupported,
             }) => {
-                let mut warnings = Vec::new();
-                let files = collect_files(&set.files, &mut warnings);
-                output::warn(&warnings);
-                let mut files = files?;
+                // This refuses private keys, which the errors of the rule parser would quote.
+                let mut files = set.read(Kind::RuleSet)?;
                 if skip_unsupported {
-                    // The errors of the rule parser quote lines.
-                    model::private_keys::check_files(Kind::RuleSet, &files)
-                        .map_err(|error| CommandError::refused(error.to_string()))?;
                     for rule in disable_unsupported(&mut files)? {
                         output::note(&format!("left out: {rule}"));
                     }
                 }
                 // Unsupported rules were disabled above, so the node has nothing to skip.
-                files::store(global, Kind::RuleSet, &set, files, false).await
+                set.store(global, Kind::RuleSet, files, false).await
             }
+            Self::Get(get) => get.run(global, Kind::RuleSet).await,
             Self::List => files::show_all(global, Kind::RuleSet).await,
             Self::Delete(delete) => delete.run(global, Kind::RuleSet).await,
         }
     }
 }
 
-/// Collects the files of a rule set from archives, directories and single files. Adds a warning for
-/// each file with rules that is left out.
-fn collect_files(
-    paths: &[String],
-    warnings: &mut Vec<String>,
-) -> Result<BTreeMap<String, String>, CommandError> {
-    let mut files = BTreeMap::new();
-    for path in paths {
-        if path.ends_with(".tar.gz") || path.ends_with(".tgz") {
-            add_archive(path, &mut files, warnings)?;
-        } else if path.ends_with(".zip") {
-            let message =
-                format!("{path}: ZIP archives can't be read; download the .tar.gz of the release");
-            return Err(CommandError::usage(message));
-        } else {
-            let mut unpacked = BTreeMap::new();
-            for ignored in files::add(path, is_rule_file, &mut unpacked)? {
-                if let Some(bytes) = read_if_small(&ignored) {
-                    warnings.extend(warn_of_rules(&ignored.to_string_lossy(), &bytes));
-                }
-            }
-            for (name, text) in unpacked {
-                let name = Files::name_of(&name).unwrap_or(name);
-                insert(name, text, &mut files, warnings);
-            }
-        }
-    }
-
-    if files.is_empty() {
-        return Err(CommandError::usage(format!(
-            "{} has no rules: no files *.conf",
-            paths.join(", ")
-        )));
-    }
-    Ok(files)
-}
-
-fn add_archive(
-    path: &str,
-    files: &mut BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
-) -> Result<(), CommandError> {
-    let archive =
-        std::fs::read(path).map_err(|error| CommandError::usage(format!("{path}: {error}")))?;
-    let unpacked = Files::from_archive(&archive, |name, bytes| {
-        warnings.extend(warn_of_rules(name, bytes))
-    })
-    .map_err(|error| CommandError::usage(format!("{path}: {}", error.message)))?;
-
-    for (name, bytes) in unpacked.iter() {
-        let text = text_file::decode(bytes)
-            .map_err(|error| CommandError::usage(format!("{path}: {name}: {error}")))?;
-        insert(name.to_owned(), text.into_owned(), files, warnings);
-    }
-    Ok(())
-}
-
-/// Adds a file, with a warning if it replaces another one.
-fn insert(
-    name: String,
-    text: String,
-    files: &mut BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
-) {
-    if files.get(&name).is_some_and(|earlier| *earlier != text) {
-        warnings.push(format!(
-            "several files are named {name}: only the last one is used"
-        ));
-    }
-    files.insert(name, text);
-}
-
-/// Reads a regular file that is small enough for a rule set.
-fn read_if_small(path: &Path) -> Option<Vec<u8>> {
-    let metadata = path.metadata().ok()?;
-    if !metadata.is_file() || metadata.len() > UNPACKED_BYTES_MAX as u64 {
-        return None;
-    }
-    std::fs::read(path).ok()
-}
-
-/// Returns a warning if an ignored file has rules. It is no error, because the manuals and tests of
-/// CRS have rules too.
-fn warn_of_rules(path: &str, bytes: &[u8]) -> Option<String> {
-    let begins_with_rule = |line: &[u8]| {
-        let line = line.trim_ascii_start();
-        ["SecRule", "SecAction"].iter().any(|word| {
-            line.get(..word.len())
-                .is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
-        })
-    };
-    let has_rules = match text_file::decode(bytes) {
-        Ok(text) => text_file::lines(&text)
-            .map(str::as_bytes)
-            .any(begins_with_rule),
-        Err(_) => bytes.split(|byte| *byte == b'\n').any(begins_with_rule),
-    };
-    has_rules.then(|| format!("{path} has rules, but is left out: to use them, add it with -f"))
-}
-
-/// True for rule files and the word lists that they refer to. CRS directories also contain
-/// unrelated files.
-fn is_rule_file(name: &str) -> bool {
-    let is_custom_file = !name.contains('/') && Files::has_known_extension(name);
-    is_custom_file || Files::name_of(name).is_some()
-}
-
 /// Disables all unsupported rules, and returns an error for each.
-fn disable_unsupported(
-    texts: &mut BTreeMap<String, String>,
-) -> Result<Vec<RuleError>, CommandError> {
+fn disable_unsupported(texts: &mut Texts) -> Result<Vec<RuleError>, CommandError> {
     let mut files = Files::default();
     for (name, text) in &*texts {
         files.insert(name.clone(), text.clone());
@@ -221,70 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_crs_has_only_its_rules() {
-        let dir = tempfile::tempdir().unwrap();
-        let crs = dir.path().join("coreruleset-4.25.0");
-        for (name, text) in [
-            ("crs-setup.conf.example", "setup"),
-            ("rules/REQUEST-901.conf", "901"),
-            ("rules/words.data", "words"),
-            ("rules/EXCLUSIONS.conf.example", "no rules"),
-            ("util/nginx.conf", "no rules"),
-            ("README.md", "no rules"),
-        ] {
-            let path = crs.join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        }
-
-        let own = dir.path().join("own.conf");
-        std::fs::write(&own, "own").unwrap();
-        let paths = [&crs, &own].map(|path| path.to_string_lossy().into_owned());
-        let files = collect_files(&paths, &mut Vec::new()).unwrap();
-        let names: Vec<&String> = files.keys().collect();
-        assert_eq!(
-            names,
-            [
-                "crs-setup.conf.example",
-                "own.conf",
-                "rules/REQUEST-901.conf",
-                "rules/words.data"
-            ]
-        );
-
-        let error = collect_files(
-            &[crs.join("util").to_string_lossy().into_owned() + "/x.zip"],
-            &mut Vec::new(),
-        )
-        .unwrap_err();
-        assert!(error.to_string().contains(".tar.gz"), "{error}");
-    }
-
-    #[test]
-    fn each_file_with_rules_is_read_or_named() {
-        let dir = tempfile::tempdir().unwrap();
-        for name in ["MORE.CONF", "more.conf.txt", "more.rules"] {
-            std::fs::write(dir.path().join(name), "# a\r SecRule ARGS a id:1").unwrap();
-        }
-        std::fs::write(dir.path().join("old.txt"), b"# \xfc\nSecAction id:2").unwrap();
-        std::fs::write(dir.path().join("a.conf.example"), "# SecRule").unwrap();
-
-        let mut warnings = Vec::new();
-        let files = collect_files(&[dir.path().display().to_string()], &mut warnings).unwrap();
-        assert_eq!(files.keys().collect::<Vec<_>>(), ["MORE.CONF"]);
-        assert_eq!(warnings.len(), 3, "{warnings:?}");
-        for (warning, name) in warnings
-            .iter()
-            .zip(["more.conf.txt", "more.rules", "old.txt"])
-        {
-            assert!(warning.contains(name), "{warning}");
-        }
-    }
-
-    #[test]
     fn rules_that_are_not_supported_can_be_left_out() {
         let rules = "SecRule IP:x \"@rx a\" \"id:1\"\nSecRule ARGS \"@rx b\" \"id:2\"";
-        let mut files = BTreeMap::from([("own.conf".to_owned(), rules.to_owned())]);
+        let mut files = Texts::from([("own.conf".to_owned(), rules.to_owned())]);
         let skipped = disable_unsupported(&mut files).unwrap();
         assert_eq!(skipped.len(), 1);
         assert!(

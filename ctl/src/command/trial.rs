@@ -145,6 +145,9 @@ fn format_trial(trial: &Trial) -> String {
         Some(route) => format!("Route {route}\n"),
         None => "No route matches this request.\n".to_owned(),
     };
+    if let Some(file) = &trial.file {
+        text.push_str(&format!("File {}\n", sanitize(file)));
+    }
     if let Some(reason) = reason(trial) {
         text.push_str(&format_refusal(trial, reason));
     }

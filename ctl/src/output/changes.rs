@@ -4,9 +4,10 @@ use std::io::IsTerminal;
 
 use model::{
     Name,
-    api::{Counts, Reroute, Step, Unprotected, Verb, WriteResult},
+    api::{Counts, FileChanges, Reroute, Step, Unprotected, Verb, WriteResult},
     gate,
 };
+use serde_json::Value;
 
 use crate::{
     error::CommandError,
@@ -14,6 +15,9 @@ use crate::{
     output::{self, Format, command_name, diff, number},
     text::{join, sanitize},
 };
+
+/// How many digits of a digest are shown.
+const DIGEST_DIGITS: usize = 12;
 
 /// Prints the changes and the warnings of a write request.
 pub(crate) fn print_result(format: Format, applied: &WriteResult) -> Result<(), CommandError> {
@@ -108,7 +112,7 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
 }
 
 /// Says in one line which requests lose which policies.
-fn describe_loss(loss: &Unprotected) -> String {
+pub(crate) fn describe_loss(loss: &Unprotected) -> String {
     match loss.examples.first() {
         // A share of 0 would read as harmless, but only means that there was no traffic.
         Some(request) if loss.share <= 0.0 => format!("{loss}: for example {}", sanitize(request)),
@@ -159,10 +163,12 @@ pub(crate) fn steps(
     let mut text = String::new();
     for step in steps {
         text += &format!("{} {} {}\n", step.verb, command_name(step.kind), step.name);
-        if shows_fields(step) {
-            for change in diff::changes(step.before.as_ref(), step.after.as_ref()) {
-                text += &format!("  {}\n", change.line());
-            }
+        let is_detailed = shows_fields(step);
+        if is_detailed {
+            text += &format_fields(step);
+        }
+        if let Some(files) = &step.files {
+            text += &format_files(files, is_detailed);
         }
     }
 
@@ -175,6 +181,44 @@ pub(crate) fn steps(
     if missing.total() > 0 {
         let counts = format_counts(missing, Tense::Future);
         text += &format!("{} more are not shown: {counts}\n", missing.total());
+    }
+    text
+}
+
+/// Lists the changed fields of a step.
+fn format_fields(step: &Step) -> String {
+    let [before, after] = [&step.before, &step.after].map(|fields| {
+        let mut fields = fields.clone()?;
+        if step.kind.has_files()
+            && let Some(Value::String(digest)) = fields.get_mut("digest")
+        {
+            *digest = digest.chars().take(DIGEST_DIGITS).collect();
+        }
+        Some(fields)
+    });
+
+    let mut text = String::new();
+    for change in diff::changes(before.as_ref(), after.as_ref()) {
+        text += &format!("  {}\n", change.line());
+    }
+    text
+}
+
+/// Counts the changed files of a step, and names the first ones if it `is_detailed`.
+fn format_files(files: &FileChanges, is_detailed: bool) -> String {
+    let total = files.added + files.changed + files.deleted;
+    let mut text = match total {
+        0 => return String::new(),
+        1 => "  1 file changes\n".to_owned(),
+        _ => format!("  {} files change\n", number::count(total as u64)),
+    };
+    if is_detailed {
+        for example in &files.examples {
+            text += &format!("    {}\n", sanitize(example));
+        }
+        if total > files.examples.len() {
+            text += &format!("    and {} more\n", total - files.examples.len());
+        }
     }
     text
 }
@@ -219,6 +263,7 @@ mod tests {
             name: Name::new(name).unwrap(),
             before,
             after,
+            files: None,
         };
         let steps = vec![
             step(Verb::Delete, "gone", Some(json!({"upstream": "u"})), None),
@@ -300,6 +345,30 @@ Recent requests that would get another route:
         assert!(
             text.contains("  legacy -> (no route), such as GET a/v1\n"),
             "{text}"
+        );
+    }
+
+    #[test]
+    fn a_plan_names_the_changed_files_and_shortens_digests() {
+        let step = json!({
+            "verb": "update",
+            "kind": "site",
+            "name": "shop",
+            "before": {"digest": "a".repeat(64)},
+            "after": {"digest": "b".repeat(64)},
+            "files": {"added": 1, "changed": 1, "deleted": 1, "examples": ["+ a.js", "- b.js"]},
+        });
+        let counts = Counts::from_iter([Verb::Update]);
+        let want = "update site shop
+  ~ digest: aaaaaaaaaaaa -> bbbbbbbbbbbb
+  3 files change
+    + a.js
+    - b.js
+    and 1 more
+";
+        assert_eq!(
+            steps(&[serde_json::from_value(step).unwrap()], counts, |_| true),
+            want
         );
     }
 

@@ -14,6 +14,9 @@
 //! | `prints TEXT` | a part of the output |
 //! | `contexts SUMMARY` | the contexts afterwards, by default those of `contexts.toml` |
 //! | `creates PREFIX` | the start of the name of a new file, by default none |
+//!
+//! `@FILE`, `@PART` and `@ROOT` stand for the digests of the chunks of a site with only `a.html`.
+//! `%FILE`, `%PART` and `%ROOT` stand for their bytes in Base64.
 
 mod node;
 
@@ -26,11 +29,13 @@ use std::{
 };
 
 use base::contexts::Contexts;
+use model::files::FileList;
 
 /// The files with which each case begins.
-const FILES: [(&str, &str); 2] = [
+const FILES: [(&str, &str); 3] = [
     ("contexts.toml", include_str!("contexts.toml")),
     ("ca.pem", include_str!("ca.pem")),
+    ("a.html", "hi"),
 ];
 
 /// A paragraph of a transcript.
@@ -148,7 +153,13 @@ fn summarize_contexts(dir: &Path) -> String {
 }
 
 fn list_new_files(dir: &Path) -> Vec<String> {
-    let known = ["admin.sock", "ca.pem", "contexts.lock", "contexts.toml"];
+    let known = [
+        "a.html",
+        "admin.sock",
+        "ca.pem",
+        "contexts.lock",
+        "contexts.toml",
+    ];
     fs::read_dir(dir)
         .expect("list the folder")
         .map(|entry| entry.expect("read the folder").file_name())
@@ -157,8 +168,20 @@ fn list_new_files(dir: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Replaces the names of chunks with their digests and bytes.
+fn fill_in_chunks(text: &str) -> String {
+    let (_, chunks) = FileList::chunks_of([("a.html", &b"hi"[..])]).expect("a valid list");
+    let mut text = text.to_owned();
+    for (name, chunk) in ["FILE", "PART", "ROOT"].into_iter().zip(chunks) {
+        let json = serde_json::to_string(&chunk).expect("a chunk is JSON");
+        text = text.replace(&format!("@{name}"), &chunk.digest().to_string());
+        text = text.replace(&format!("%{name}"), json.trim_matches('"'));
+    }
+    text
+}
+
 fn check(transcript: &str) {
-    for paragraph in transcript.split("\n\n") {
+    for paragraph in fill_in_chunks(transcript).split("\n\n") {
         Case(paragraph).check();
     }
 }
@@ -186,4 +209,9 @@ fn no_object_protection_or_file_is_overwritten_by_accident() {
 #[test]
 fn commands_for_a_cluster_change_only_its_members_and_contexts() {
     check(include_str!("cluster.txt"));
+}
+
+#[test]
+fn files_are_checked_before_their_upload_and_after_their_download() {
+    check(include_str!("files.txt"));
 }

@@ -90,6 +90,7 @@ fn format_response(name: &str) -> String {
         .find(|(known, _)| *known == name)
         .unwrap_or_else(|| panic!("responses.txt has no response `{name}`"));
     let (status, body) = response.split_once(' ').unwrap_or((response, ""));
+    let body = crate::fill_in_chunks(body);
     let length = body.len();
     format!("HTTP/1.1 {status} \r\ncontent-length: {length}\r\n\r\n{body}")
 }

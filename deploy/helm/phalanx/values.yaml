@@ -44,9 +44,11 @@ gatewayApi:
   className: phalanx
   controller: phalanx.internal/gateway
 
-# The volume of each node, for the config and the traffic statistics.
+# The volume of each node.
 storage:
-  size: 2Gi
+  # 2Gi for the config and the traffic statistics, 2Gi for the platform's files, and 512Mi for the
+  # files of each of eight teams. An upgrade keeps the size: expand the PersistentVolumeClaims.
+  size: 8Gi
   # Defaults to the cluster's default StorageClass.
   class: ""
 

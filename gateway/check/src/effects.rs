@@ -1,6 +1,7 @@
 //! Says what a change would do: which recent requests get another route, which requests lose a
-//! protection, and what else deserves a warning.
+//! protection, which requests a schema refuses, and what else deserves a warning.
 
+mod mismatches;
 mod stand_ins;
 
 use std::{borrow::Cow, collections::BTreeMap};
@@ -12,6 +13,7 @@ use model::{
     api::{LossKind, Reroute, Unprotected},
 };
 
+use self::mismatches::Mismatches;
 use crate::{
     gate::only_revokes_access,
     protection::{
@@ -67,10 +69,10 @@ pub fn effects(
     for loss in losses {
         report.add_loss(loss, None);
     }
-    Effects {
-        warnings: warnings::all_warnings(compiled, &new, ops, gaps, visibility),
-        ..report.into_effects()
-    }
+    let mut effects = report.into_effects();
+    let others = warnings::all_warnings(compiled, &new, ops, gaps, visibility);
+    effects.warnings.extend(others);
+    effects
 }
 
 /// Returns the recent requests that get different routes in two configs, as [`effects`] does. The
@@ -96,15 +98,16 @@ struct Report<'s> {
     /// `None` stands for no route.
     rerouted: BTreeMap<(Option<Name>, Option<Name>), Tally>,
     unprotected: BTreeMap<(Name, Name, LossKind), (Unprotected, Tally)>,
+    mismatches: Option<Mismatches<'s>>,
 }
 
 impl<'s> Report<'s> {
     /// Routes the recent requests by the old and the new config. With the `views` of these, it also
-    /// finds lost protections.
+    /// finds lost protections, and the requests that a schema newly refuses.
     fn new(
         visibility: &'s Visibility,
         configs: [&CompiledConfig; 2],
-        views: Option<[&View<'_>; 2]>,
+        views: Option<[&'s View<'s>; 2]>,
         requests: &[Cow<'_, RecentRequest>],
     ) -> Self {
         let mut report = Self {
@@ -112,6 +115,9 @@ impl<'s> Report<'s> {
             sampled_weight: 0.0,
             rerouted: BTreeMap::new(),
             unprotected: BTreeMap::new(),
+            mismatches: views
+                .filter(|_| !requests.is_empty())
+                .and_then(Mismatches::new),
         };
         let [old, _] = configs;
         for request in requests {
@@ -140,6 +146,9 @@ impl<'s> Report<'s> {
             .flatten()
             .all(|name| self.visibility.includes(name.as_str()));
         let sample = Sample { request, is_shown };
+        if is_shown && let Some(mismatches) = &mut self.mismatches {
+            mismatches.add(head, request);
+        }
 
         let [from, to] = names.map(|name| Some(visible_name(name?, self.visibility)));
         if from != to {
@@ -204,7 +213,9 @@ impl<'s> Report<'s> {
         Effects {
             reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
             unprotected,
-            warnings: Vec::new(),
+            warnings: self
+                .mismatches
+                .map_or_default(|found| found.into_warnings(total, self.visibility)),
         }
     }
 }

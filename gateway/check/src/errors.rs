@@ -18,12 +18,11 @@ pub(crate) mod undone_policies;
 use std::collections::BTreeSet;
 
 use base::clock::Timestamp;
-use gateway_core::{
-    support::{packed, violations::Violations},
-    tls,
-};
+use gateway_core::{support::violations::Violations, tls};
 use gateway_routes::{install, own_routes::OwnRoutes, required, route::PolicyKinds, teams};
-use model::{Change, Config, Kind, Name, Op, Violation, Visibility, upstream::Protocol};
+use model::{
+    Change, Config, Kind, Name, Op, Violation, Visibility, files::ReadError, upstream::Protocol,
+};
 use policy::{
     Catalog,
     host::{Compiler, build_override},
@@ -128,7 +127,7 @@ fn find_violations(
                     violations.extend(install::missing_upstreams(name, &entry.spec, after));
                 }
             }
-            Kind::Schema => check_schema(after, name, &mut violations),
+            Kind::Schema | Kind::RuleSet => check_texts(after, *kind, name, &mut violations),
             // Checked below, with the routes that they concern.
             Kind::Requirement | Kind::Certificate => {}
             // Headers of sinks can contain secrets.
@@ -138,7 +137,7 @@ fn find_violations(
             | Kind::Registry
             | Kind::Revocation
             | Kind::RotatingKey
-            | Kind::RuleSet
+            | Kind::Site
             | Kind::FloatingIp
             | Kind::Sso
             | Kind::Team => {}
@@ -257,11 +256,18 @@ fn check_group<'c>(after: &'c Config, name: &Name, violations: &mut Violations) 
     overridden
 }
 
-fn check_schema(after: &Config, name: &Name, violations: &mut Violations) {
-    if let Some(entry) = after.schemas.get(name)
-        && let Err(error) = packed::unpack(&entry.spec)
+/// Reports a schema or a rule set whose files can't be read. The model reports an unknown digest.
+fn check_texts(after: &Config, kind: Kind, name: &Name, violations: &mut Violations) {
+    let objects = if kind == Kind::Schema {
+        &after.schemas
+    } else {
+        &after.rule_sets
+    };
+    if let Some(entry) = objects.get(name)
+        && let Err(error) = after.read_texts(name, &entry.spec)
+        && error != ReadError::Unknown
     {
-        violations.add(format!("schemas.{name}"), error.to_string());
+        violations.add(format!("{}.{name}", kind.plural()), error.to_string());
     }
 }
 

@@ -125,10 +125,11 @@ pub(crate) fn only_revokes_access(compiled: &CompiledConfig, before: &Config, op
 }
 
 fn needs_search(installed: &CompiledConfig, write: Write<'_>) -> bool {
-    const KINDS: [Kind; 9] = [
+    const KINDS: [Kind; 10] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
+        Kind::Site,
         Kind::Policy,
         Kind::Group,
         Kind::Schema,

@@ -16,6 +16,7 @@ pub(crate) mod operations;
 mod outranked;
 mod passthrough;
 pub(crate) mod replacements;
+mod site_files;
 mod wider_routes;
 
 use std::collections::BTreeSet;
@@ -99,6 +100,13 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
             loss.kind != LossKind::Unknown || routes.any(|route| moves.touches_hosts_of(route))
         });
     }
+
+    let mut second_ways = site_files::find(Some(old), new, &selection);
+    second_ways.retain(|loss| {
+        let mut found = losses.iter();
+        !found.any(|found| found.from == loss.from && found.to == loss.to)
+    });
+    losses.extend(second_ways);
 
     let is_changed =
         |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);

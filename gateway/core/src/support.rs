@@ -12,7 +12,6 @@ pub mod helper;
 pub mod limits;
 mod machine;
 pub mod memory;
-pub mod packed;
 pub mod rate_limits;
 pub mod request_budget;
 pub mod socket;

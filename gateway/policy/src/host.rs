@@ -2,11 +2,7 @@
 //! needs nothing from this module.
 
 use base::cookie;
-pub use gateway_core::support::{
-    freshness::Moment,
-    helper::THREADS_MAX,
-    packed::{PackError, pack},
-};
+pub use gateway_core::support::{freshness::Moment, helper::THREADS_MAX};
 use http::{HeaderMap, HeaderValue, header};
 
 pub use crate::{

@@ -133,7 +133,7 @@ pub use self::{
     credentials::{authenticator, credential_source},
     declaration::{BodyMembers, Declaration, FieldNames, StoredCounts},
     identity::{caller, directory},
-    policy::{Operations, Policy, StreamVerdict},
+    policy::{Mismatch, Operations, Policy, StreamVerdict},
     request::{
         body::BodyUse,
         cost::CostReport,

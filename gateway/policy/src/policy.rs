@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use gateway_core::message::{
     oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal,
 };
+use http::Method;
 use model::Name;
 
 use crate::{Declaration, Exchange, Verdict, authenticator::Authenticator};
@@ -47,6 +48,14 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
         None
     }
 
+    /// Says why the policy refuses every request with this method and this
+    /// [path](Exchange::path), whatever its query, headers and body are. A plan uses this to name
+    /// the recent requests that a change would refuse. Only called for a policy that refers to a
+    /// schema.
+    fn find_mismatch(&self, _method: &Method, _path: &str) -> Option<Mismatch> {
+        None
+    }
+
     /// Returns the outage of the identity provider that the policy needs, for `gwctl doctor`. It is
     /// called every few seconds, and must not block.
     fn provider_outage(&self) -> Option<ProviderOutage> {
@@ -58,6 +67,15 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     fn explain(&self, _exchange: &Exchange<'_>, _refused: Option<Reason>) -> Option<String> {
         None
     }
+}
+
+/// The result of [`Policy::find_mismatch`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The schema has no operation with this method and this path.
+    UnknownOperation,
+    /// The operation does not allow the value of a path parameter.
+    PathParameter,
 }
 
 /// The result of [`Policy::judge_stream`].

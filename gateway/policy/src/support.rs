@@ -4,7 +4,6 @@ pub use gateway_core::{
     support::{
         budget::{ComputationBudget, Shortage},
         limits::Limits,
-        packed::{UnpackError, unpack},
         rate_limits::RateLimits,
         task::spawn,
         timer::{cpu_time, millis},

@@ -37,7 +37,6 @@ pub use gateway_core::{
     support::{
         freshness::{ConfigFreshness, Moment},
         limits::{Http2Limits, Limits},
-        packed::{PackError, UnpackError, pack, unpack},
         rate_limits::RateLimits,
     },
     tls::{

@@ -4,8 +4,8 @@
 //!
 //! 1. [`admit`] validates the head, and finds the route.
 //! 2. [`authorize`] runs the policies of the route.
-//! 3. [`serve`] runs the action of the route: [`forward`], [`redirect`], [`compose`], or a fixed
-//!    response.
+//! 3. [`serve`] runs the action of the route: [`forward`], [`redirect`], [`compose`], [`site`], or
+//!    a fixed response.
 //! 4. [`finish`] runs the response hooks, also on errors.
 //! 5. [`client_body`] streams the response, and then counts and logs the exchange.
 //!
@@ -36,6 +36,7 @@ mod secrets;
 mod serve;
 pub(crate) mod services;
 pub(crate) mod sinks;
+mod site;
 mod stream_route;
 mod underscores;
 pub(crate) mod upgrade;

@@ -17,6 +17,7 @@ mod revocations;
 pub mod route;
 pub mod router;
 pub mod sinks;
+pub mod site;
 mod spellings;
 mod suffixes;
 pub mod tcp;
@@ -84,6 +85,8 @@ pub struct CompiledConfig {
     consumers: Map<Name, Arc<Consumer>>,
     /// The upstreams, each with its connection pools and health status.
     pub upstreams: Map<Name, Arc<CompiledUpstream>>,
+    /// The sites whose lists of files are readable.
+    sites: Map<Name, Arc<site::CompiledSite>>,
     /// The upstreams with active health checks.
     pub(crate) checked: OrdSet<Name>,
     /// The compiled policies, with their overrides for groups.
@@ -195,6 +198,7 @@ impl CompiledConfig {
             config: Config::default(),
             routes: OrdMap::new(),
             upstreams: Map::with_hasher(hasher.clone()),
+            sites: Map::with_hasher(hasher.clone()),
             checked: OrdSet::new(),
             policies: Map::with_hasher(hasher.clone()),
             catalog,

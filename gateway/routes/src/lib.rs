@@ -10,6 +10,6 @@ pub mod test_faults;
 
 pub use compiled::{
     Action, CompiledConfig, CompiledRoute, Matched, TargetIdentity, compose, explain, install,
-    metrics, new_path, own_routes, paths, protected_headers, required, route, router, sinks, tcp,
-    teams,
+    metrics, new_path, own_routes, paths, protected_headers, required, route, router, sinks, site,
+    tcp, teams,
 };

@@ -142,6 +142,14 @@ pub fn put(kind: Kind, name: &str, spec: &serde_json::Value) -> Op {
     }
 }
 
+/// Adds these files to a config, in memory. Returns `spec` with their digest, for the site `name`.
+pub fn site(config: &mut Config, name: &str, mut spec: Value, files: &[(&str, &str)]) -> Value {
+    let holder = config.holder_of(&Name::new(name).unwrap());
+    let files = files.iter().map(|(path, text)| (*path, text.as_bytes()));
+    spec["digest"] = json!(config.contents.assume_files(&holder, files).unwrap());
+    spec
+}
+
 /// Creates a config with these objects, and the route `all` that matches every request.
 pub fn config(objects: &[(Kind, &str, &str)]) -> Config {
     let mut config = Config::default();

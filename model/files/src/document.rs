@@ -1,11 +1,19 @@
 //! Merges files, folders and streams into one document, and remembers where its objects came from.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use model::{Violation, document::SCHEMA_FIELD};
 use serde_json::{Map, Value};
 
-use crate::{Error, STDIN_PATH, Source, ValueOptions, folder, values::Values};
+use crate::{
+    Error, LocalFiles, STDIN_PATH, Source, ValueOptions,
+    folder::{self, Problem},
+    reference::{DIGEST, FROM, FileReference, find_including},
+    values::Values,
+};
 
 /// The maximum number of reported problems. Each one costs a search for its line.
 const PROBLEMS_MAX: usize = 1_000;
@@ -51,61 +59,164 @@ pub struct MergedDocument {
     pub json: Option<String>,
     /// The files that its parts come from.
     pub origins: Origins,
+    /// The files of each object that had a `from`. The document has their digest instead.
+    pub files: Vec<LocalFiles>,
+    /// The files below a `from` that are left out, but may have been meant.
+    pub warnings: Vec<String>,
 }
 
 /// Reads files, folders and standard input (`-`), and returns them as one JSON document. Without
 /// paths, there is no document.
 ///
 /// # Errors
-/// Fails if a file is unreadable or invalid, if files conflict, or if a `--value` is unused.
+/// The errors of [`Draft::read`] and [`Draft::finish`].
 pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocument, Error> {
     if paths.is_empty() {
         return Ok(MergedDocument::default());
     }
+    Draft::read(paths, options)?.finish()
+}
 
-    let mut merger = Merger {
-        values: Values::read(options)?,
-        ..Merger::default()
-    };
+/// A merged document whose `from` fields are not read yet.
+pub struct Draft {
+    document: Map<String, Value>,
+    origins: Origins,
+    references: Vec<FileReference>,
+}
+
+impl Draft {
+    /// Merges files, folders and standard input (`-`). In a folder, the files that a `from`
+    /// includes are no documents.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid, if files conflict, or if a `--value` is unused.
+    pub fn read(paths: &[String], options: &ValueOptions) -> Result<Self, Error> {
+        let mut merger = Merger {
+            values: Values::read(options)?,
+            ..Merger::default()
+        };
+        let mut doubtful = Vec::new();
+        let files = list_files(paths, &mut doubtful)?;
+        let parsed = merger.parse_files(&files, paths);
+
+        for Problem { path, message } in doubtful {
+            if find_including(&merger.references, &path).is_none() {
+                merger.problems.push(format!("{path}: {message}"));
+            }
+        }
+        for (index, parsed) in parsed {
+            let file = &files[index];
+            let has_from = parsed.as_ref().is_ok_and(|parsed| parsed.has_from);
+            match find_including(&merger.references, file).map(FileReference::field) {
+                None => merger.add_file(parsed?),
+                Some(field) if has_from || paths.contains(file) => merger.problems.push(format!(
+                    "{file}: {field} includes this document, which would be uploaded: keep the \
+                     documents outside of that path"
+                )),
+                Some(_) => {}
+            }
+        }
+
+        check_problems(merger.problems)?;
+        if let Some(name) = merger.values.unused.first() {
+            let message = format!("--value {name}: no document uses this value");
+            let hint = format!(
+                "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
+            );
+            return Err(Error::usage(message).hint(hint));
+        }
+
+        // A missing version is reported at the start of the first file.
+        let mut origins = merger.origins;
+        origins.by_path.entry("version".to_owned()).or_insert(0);
+        Ok(Self {
+            document: merger.document,
+            origins,
+            references: merger.references,
+        })
+    }
+
+    /// Returns the `from` of each object that has one.
+    pub fn references(&self) -> &[FileReference] {
+        &self.references
+    }
+
+    /// Reads the files that the document names, and replaces each `from` with their `digest`.
+    ///
+    /// # Errors
+    /// Has a line for each object whose files [can't be used](LocalFiles::read).
+    pub fn finish(self) -> Result<MergedDocument, Error> {
+        let mut document = Value::Object(self.document);
+        let mut files = Vec::new();
+        let mut warnings = Vec::new();
+        let mut problems = Vec::new();
+        for reference in &self.references {
+            let FileReference {
+                kind, name, path, ..
+            } = reference;
+            match LocalFiles::read(*kind, name.clone(), path, &mut warnings) {
+                Ok(local) => {
+                    if let Value::Object(fields) = &mut document[kind.plural()][name.as_str()] {
+                        fields.remove(FROM);
+                        fields.insert(DIGEST.to_owned(), local.digest().to_string().into());
+                    }
+                    files.push(local);
+                }
+                Err(error) => {
+                    let violation = Violation::new(reference.field(), error.to_string());
+                    problems.push(self.origins.locate_error(&violation));
+                }
+            }
+        }
+
+        check_problems(problems)?;
+        Ok(MergedDocument {
+            json: Some(document.to_string()),
+            origins: self.origins,
+            files,
+            warnings,
+        })
+    }
+}
+
+fn check_problems(problems: Vec<String>) -> Result<(), Error> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Error {
+        lines: problems,
+        ..Error::invalid("the documents have errors; nothing was sent")
+    })
+}
+
+/// Returns the files that `paths` name or contain, each once.
+fn list_files(paths: &[String], problems: &mut Vec<Problem>) -> Result<Vec<String>, Error> {
+    let mut files = Vec::new();
     let mut seen = BTreeSet::new();
     for path in paths {
-        for file in folder::files(path, &mut merger.problems)? {
+        for file in folder::files(path, problems)? {
             let is_repeated = match std::fs::canonicalize(&file) {
                 Ok(real_path) if file != STDIN_PATH => !seen.insert(real_path),
                 _ => false,
             };
             if is_repeated {
-                merger.problems.push(format!(
-                    "{file}: the file was given twice: name either the file or its folder, once"
-                ));
+                problems.push(Problem {
+                    path: file,
+                    message: "the file was given twice: name either the file or its folder, once",
+                });
             } else {
-                merger.add_file(&Source::read(&file)?);
+                files.push(file);
             }
         }
     }
+    Ok(files)
+}
 
-    if !merger.problems.is_empty() {
-        let error = Error::invalid("the documents have errors; nothing was sent");
-        return Err(Error {
-            lines: merger.problems,
-            ..error
-        });
-    }
-    if let Some(name) = merger.values.unused.first() {
-        let message = format!("--value {name}: no document uses this value");
-        let hint = format!(
-            "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
-        );
-        return Err(Error::usage(message).hint(hint));
-    }
-
-    // A missing version is reported at the start of the first file.
-    let mut origins = merger.origins;
-    origins.by_path.entry("version".to_owned()).or_insert(0);
-    Ok(MergedDocument {
-        json: Some(Value::Object(merger.document).to_string()),
-        origins,
-    })
+/// A file that is not merged yet, because the `from` of another file may include it.
+struct ParsedFile {
+    documents: Vec<(Source, Map<String, Value>)>,
+    problems: Vec<String>,
+    has_from: bool,
 }
 
 /// The merged document so far, and the problems found on the way.
@@ -114,34 +225,75 @@ struct Merger {
     values: Values,
     document: Map<String, Value>,
     origins: Origins,
+    references: Vec<FileReference>,
     problems: Vec<String>,
 }
 
 impl Merger {
-    fn add_file(&mut self, file: &Source) {
+    /// Parses `files`, and returns them by their indexes. Those in upper folders come first, so
+    /// that the files of a site are rarely read. A file that is `named` itself is always read.
+    fn parse_files(
+        &mut self,
+        files: &[String],
+        named: &[String],
+    ) -> BTreeMap<usize, Result<ParsedFile, Error>> {
+        let mut by_depth = Vec::from_iter(files.iter().enumerate());
+        by_depth.sort_by_key(|(_, file)| Path::new(file.as_str()).components().count());
+
+        let mut parsed = BTreeMap::new();
+        for (index, file) in by_depth {
+            if named.contains(file) || find_including(&self.references, file).is_none() {
+                parsed.insert(index, self.parse_file(file));
+            }
+        }
+        parsed
+    }
+
+    fn parse_file(&mut self, path: &str) -> Result<ParsedFile, Error> {
+        let file = Source::read(path)?;
         let sources = file.split();
+        let mut problems = Vec::new();
         // An empty file is an error: a script may have failed to write it, and `--prune` would then
         // delete its objects.
         if sources.is_empty() {
-            self.problems
-                .push(format!("{}: the document is empty", file.name));
+            problems.push(format!("{}: the document is empty", file.name));
         }
 
+        let references_before = self.references.len();
+        let mut documents = Vec::new();
         for source in sources {
-            match self.parse(&source) {
+            match self.parse(&source, &mut problems) {
                 Ok(fields) => {
-                    for (field, value) in fields {
-                        self.add_field(&source, field, value);
-                    }
-                    self.origins.sources.push(source);
+                    let references = FileReference::find_all(path, &source, &fields, &mut problems);
+                    self.references.extend(references);
+                    documents.push((source, fields));
                 }
-                Err(problem) => self.problems.push(problem),
+                Err(problem) => problems.push(problem),
             }
+        }
+        Ok(ParsedFile {
+            documents,
+            problems,
+            has_from: self.references.len() > references_before,
+        })
+    }
+
+    fn add_file(&mut self, file: ParsedFile) {
+        self.problems.extend(file.problems);
+        for (source, fields) in file.documents {
+            for (field, value) in fields {
+                self.add_field(&source, field, value);
+            }
+            self.origins.sources.push(source);
         }
     }
 
     /// Parses a document, and replaces its tagged scalars with their values.
-    fn parse(&mut self, source: &Source) -> Result<Map<String, Value>, String> {
+    fn parse(
+        &mut self,
+        source: &Source,
+        problems: &mut Vec<String>,
+    ) -> Result<Map<String, Value>, String> {
         let (mut document, tagged) = source.parse_template()?;
         for scalar in tagged {
             let located = |problem: &str| format!("{}:{}: {problem}", source.name, scalar.line);
@@ -154,10 +306,10 @@ impl Merger {
                 }
                 Err(problem) => {
                     // Give up on this document if more messages would not help.
-                    if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX {
+                    if self.values.is_over_budget() || problems.len() >= PROBLEMS_MAX {
                         return Err(located(&problem));
                     }
-                    self.problems.push(located(&problem));
+                    problems.push(located(&problem));
                 }
             }
         }
@@ -245,7 +397,7 @@ mod tests {
 
         fn read(&self, names: &[&str], options: &ValueOptions) -> Result<(Value, Origins), Error> {
             let paths: Vec<_> = names.iter().map(|name| self.path(name)).collect();
-            let MergedDocument { json, origins } = document(&paths, options)?;
+            let MergedDocument { json, origins, .. } = document(&paths, options)?;
             Ok((serde_json::from_str(&json.unwrap()).unwrap(), origins))
         }
 
@@ -280,6 +432,53 @@ mod tests {
             value,
             json!({"version": 1, "routes": routes, "upstreams": {}})
         );
+    }
+
+    #[test]
+    fn from_is_relative_to_its_document_and_names_no_documents() {
+        let folder = Folder::new(&[
+            ("api.json", "{\"openapi\": \"3.1.0\"}"),
+            ("empty.yaml", "rule_sets:"),
+            (
+                "shop/a.yaml",
+                "schemas: {a: {from: ../api.json}}\nsites: {a: {from: dist, assets: /}}",
+            ),
+            ("shop/dist/data.json", "[1]"),
+            ("shop/dist/data.json.gz", ""),
+        ]);
+        let (value, _) = folder.read(&[""], &ValueOptions::default()).unwrap();
+
+        let digest = |files: &[(&str, &str)]| {
+            let files = files.iter().map(|(name, text)| (*name, text.as_bytes()));
+            model::files::FileList::chunks_of(files).unwrap().0
+        };
+        let schema = digest(&[("api.json", "{\"openapi\": \"3.1.0\"}")]);
+        let site = digest(&[("data.json", "[1]"), ("data.json.gz", "")]);
+        let expected = json!({
+            "rule_sets": null,
+            "schemas": {"a": {"digest": schema}},
+            "sites": {"a": {"digest": site, "assets": "/"}},
+        });
+        assert_eq!(value, expected);
+    }
+
+    #[test]
+    fn a_from_that_cannot_be_used_is_reported_with_its_line() {
+        for (site, cause) in [
+            ("{from: gone}", "a.yaml:2: sites.a.from: gone: "),
+            ("{from: dist, digest: a}", "a.yaml:2: sites.a.from: can't"),
+            ("{from: [dist]}", "a.yaml:2: sites.a.from: must be"),
+            ("{from: .}", "a.yaml: sites.a.from includes this document"),
+        ] {
+            let text = format!("sites:\n  a: {site}");
+            let folder = Folder::new(&[("a.yaml", text.as_str())]);
+            let problems =
+                folder.lines(&folder.read(&[""], &ValueOptions::default()).err().unwrap());
+            assert!(
+                problems.len() == 1 && problems[0].starts_with(cause),
+                "{problems:?}"
+            );
+        }
     }
 
     #[test]

@@ -9,21 +9,36 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The maximum nesting depth of directories. Guards against symlink loops.
 const DEPTH_MAX: usize = 16;
 
+/// A file or folder that is not used as a document, but may have been meant as one.
+#[derive(Debug)]
+pub struct Problem {
+    /// The file or folder.
+    pub path: String,
+    /// Its fault, and what to do.
+    pub message: &'static str,
+}
+
+impl Problem {
+    fn new(path: &Path, message: &'static str) -> Self {
+        let path = path.display().to_string();
+        Self { path, message }
+    }
+}
+
 /// Returns the documents in a directory and its subdirectories. Any other path is returned
 /// unchanged. Files with doubtful names are added to `problems`.
 ///
 /// # Errors
 /// The same as for [`list`].
-pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
+pub fn files(path: &str, problems: &mut Vec<Problem>) -> Result<Vec<String>, Error> {
     if path == STDIN_PATH || !Path::new(path).is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut files = Vec::new();
     list(Path::new(path), &EXTENSIONS, 0, &mut files, problems)?;
     if files.is_empty() {
-        problems.push(format!(
-            "{path}: the folder has no .yaml, .yml or .json file"
-        ));
+        let message = "the folder has no .yaml, .yml or .json file";
+        problems.push(Problem::new(Path::new(path), message));
     }
     Ok(files)
 }
@@ -39,7 +54,7 @@ pub fn list(
     extensions: &[&str],
     depth: usize,
     files: &mut Vec<String>,
-    problems: &mut Vec<String>,
+    problems: &mut Vec<Problem>,
 ) -> Result<(), Error> {
     if depth > DEPTH_MAX {
         return Err(Error::usage(format!(
@@ -64,17 +79,12 @@ pub fn list(
         } else if suffixes.clone().any(|suffix| name.ends_with(&suffix)) {
             files.push(path.display().to_string());
         } else if !path.exists() {
-            problems.push(format!(
-                "{}: the target of this link is missing",
-                path.display()
-            ));
+            problems.push(Problem::new(&path, "the target of this link is missing"));
         } else if suffixes.any(|suffix| name.contains(&suffix)) {
             // A name such as `routes.yaml.new`.
-            problems.push(format!(
-                "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin \
-                 with a dot if not",
-                path.display()
-            ));
+            let message = "is this a document? Rename it to end with .yaml, .yml or .json, or to \
+                           begin with a dot if not";
+            problems.push(Problem::new(&path, message));
         }
     }
     Ok(())
@@ -115,7 +125,7 @@ mod tests {
                 .is_empty()
         );
         assert!(
-            problems.len() == 1 && problems[0].contains("no .yaml"),
+            problems.len() == 1 && problems[0].message.contains("no .yaml"),
             "{problems:?}"
         );
     }
@@ -128,7 +138,7 @@ mod tests {
         let mut problems = Vec::new();
         files(folder.path().to_str().unwrap(), &mut problems).unwrap();
         assert!(
-            problems.len() == 1 && problems[0].contains("team: the target"),
+            problems.len() == 1 && problems[0].path.ends_with("/team"),
             "{problems:?}"
         );
     }

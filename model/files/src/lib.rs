@@ -1,15 +1,18 @@
 //! Reads config documents from files, folders and standard input, for `gwctl` and `gwnode`.
 //!
 //! [`document`] merges them, and replaces the tags `!value` and `!sub`. [`Origins`] finds the file
-//! and line of an error.
+//! and line of an error. [`LocalFiles`] reads the site, schema or rule set that a `from` names.
 
 mod document;
 pub mod folder;
+mod local;
+mod reference;
 mod source;
 mod values;
 
 use std::{
-    io,
+    fmt, io,
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -17,7 +20,9 @@ use base::text_file;
 use serde_json::Value;
 
 pub use self::{
-    document::{MergedDocument, Origins, document},
+    document::{Draft, MergedDocument, Origins, document},
+    local::{LocalFiles, read_texts},
+    reference::FileReference,
     source::Source,
     values::ValueOptions,
 };
@@ -63,6 +68,20 @@ impl Error {
     /// Creates the error for a source that can't be read.
     pub fn unreadable(source: &str, error: &io::Error) -> Self {
         Self::usage(format!("{source}: {error}"))
+    }
+
+    fn unreadable_path(path: &Path, error: &io::Error) -> Self {
+        Self::unreadable(&path.to_string_lossy(), error)
+    }
+}
+
+/// Writes the message and the hint in one line, without the individual errors.
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hint {
+            Some(hint) => write!(f, "{}: {hint}", self.text),
+            None => f.write_str(&self.text),
+        }
     }
 }
 

@@ -38,6 +38,12 @@ crate::operations! {
         pub requirement: Option<Name>,
         /// Only changes of this floating IP.
         pub floating_ip: Option<Name>,
+        /// Only changes of this site.
+        pub site: Option<Name>,
+        /// Only changes of this schema.
+        pub schema: Option<Name>,
+        /// Only changes of this rule set.
+        pub rule_set: Option<Name>,
         /// Only changes of this registry.
         pub registry: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ, admits_teams = true;

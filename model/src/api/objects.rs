@@ -76,6 +76,8 @@ crate::operations! {
         pub name: Name,
         /// Leave out the operations that are not supported, and list them in `warnings`.
         pub skip_unsupported: Option<bool>,
+        /// Only check the files and return the effects, without storing them.
+        pub dry_run: Option<bool>,
     }: PUT "/v1/schemas/{name}", Operator, FilesRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
         body_bytes_max = FILES_BYTES_MAX, admits_teams = true;
@@ -84,6 +86,8 @@ crate::operations! {
     PutRuleSet {
         /// The name of the rule set.
         pub name: Name,
+        /// Only check the files and return the effects, without storing them.
+        pub dry_run: Option<bool>,
     }: PUT "/v1/rule_sets/{name}", Operator, FilesRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
         body_bytes_max = FILES_BYTES_MAX;
@@ -113,7 +117,9 @@ impl ListObjects {
     /// a viewer could guess character by character.
     pub fn text_fields(kind: Kind) -> &'static [&'static str] {
         match kind {
-            Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],
+            Kind::Route => &[
+                "name", "host", "path", "upstream", "policy", "label", "site", "schema", "rule_set",
+            ],
             Kind::Consumer => &["name", "group", "alias", "label"],
             Kind::Upstream => &["name", "target"],
             Kind::Key => &["name", "consumer", "label", "hint"],

@@ -84,7 +84,11 @@ fn kinds(declaration: &Declaration) -> Vec<Option<Kind>> {
         return vec![None];
     }
     // Generated objects can't be written with PUT.
-    let is_allowed = |kind: &Kind| declaration.method != Method::PUT || !kind.is_generated();
+    let is_allowed = |kind: &Kind| {
+        let is_written = declaration.method == Method::PUT;
+        let needs_files = declaration.path.starts_with("/v1/files/");
+        !(is_written && kind.is_generated()) && (kind.has_files() || !needs_files)
+    };
     Kind::ALL.into_iter().filter(is_allowed).map(Some).collect()
 }
 

@@ -75,6 +75,9 @@ pub struct Trial {
     /// Why the gateway has refused or failed the request, as in the access log and metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The file with which a site has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// The requests to targets, in the order in which they were sent.
     pub calls: Vec<TrialCall>,
     /// Why expressions, transformations or steps have failed.

@@ -4,20 +4,22 @@ use std::collections::BTreeSet;
 
 use super::Violations;
 use crate::{
-    Change, Config, Kind, Op, Owner, file_set, floating_ip::FLOATING_IPS_MAX, named_secret,
+    Change, Config, Kind, Op, Owner, floating_ip::FLOATING_IPS_MAX, named_secret,
     registry::REGISTRIES_MAX, requirement::REQUIREMENTS_MAX, revocation, sink, sso,
     team::TEAMS_MAX,
 };
 
 /// The maximum number of objects of most kinds.
 const OBJECTS_MAX: usize = 1_000_000;
+/// The maximum number of schemas, of rule sets and of sites. Each upload reads all their lists.
+const OBJECTS_WITH_FILES_MAX: usize = 10_000;
 
 /// Returns the maximum number of objects of a kind that one owner may have.
 fn count_max(kind: Kind) -> usize {
     match kind {
         Kind::Secret => named_secret::SECRETS_MAX,
         Kind::Revocation => revocation::REVOCATIONS_MAX,
-        Kind::Schema | Kind::RuleSet => file_set::SETS_MAX,
+        Kind::Schema | Kind::RuleSet | Kind::Site => OBJECTS_WITH_FILES_MAX,
         Kind::Sink => sink::SINKS_MAX,
         Kind::Requirement => REQUIREMENTS_MAX,
         Kind::FloatingIp => FLOATING_IPS_MAX,

@@ -70,7 +70,7 @@ fn find_excess(ops: &[Op]) -> Option<&Op> {
     let mut bytes = 0;
     for op in ops.iter().filter(|op| op.kind() != Kind::Key) {
         match op {
-            Op::Put { kind, doc, .. } if !kind.has_files() => bytes += doc.len(),
+            Op::Put { kind, doc, .. } if !kind.has_texts() => bytes += doc.len(),
             Op::Put { .. } | Op::Delete { .. } => {}
             Op::SetCreated { .. } => continue,
         }

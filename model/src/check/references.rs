@@ -23,6 +23,9 @@ fn route_references(route: &Route) -> Vec<Reference> {
     if let Some(name) = &route.upstream {
         references.push(Reference::new("upstream", Kind::Upstream, name));
     }
+    if let Some(name) = &route.site {
+        references.push(Reference::new("site", Kind::Site, name));
+    }
     if let Some(canary) = &route.canary {
         references.push(Reference::new(
             "canary.upstream",
@@ -208,6 +211,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
             Kind::Registry,
         ],
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
+        Kind::Site => &[Kind::Route],
         Kind::Route
         | Kind::Key
         | Kind::TcpRoute
@@ -249,6 +253,7 @@ fn for_each_reference(
         | Kind::RotatingKey
         | Kind::Schema
         | Kind::RuleSet
+        | Kind::Site
         | Kind::FloatingIp
         | Kind::Team => {}
     }
@@ -335,7 +340,7 @@ pub(super) fn kinds_using(
     kinds
 }
 
-/// Returns the references to objects that documents can't contain, such as secrets. Each `field` is
+/// Returns the references to objects that a document can lack, such as secrets. Each `field` is
 /// the whole path, such as `policies.hooks.secrets[0]`.
 pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {
     let mut outside = Vec::new();
@@ -344,7 +349,9 @@ pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<R
     for kind in Kind::ALL {
         let collect = |name: &Name, references: Vec<Reference>| {
             for reference in references {
-                if reference.kind.is_in_documents() {
+                let is_stored_apart = reference.kind.has_files()
+                    && config.get(reference.kind, &reference.name).is_none();
+                if reference.kind.is_in_documents() && !is_stored_apart {
                     continue;
                 }
                 let field = format!("{}.{name}.{}", kind.plural(), reference.field);
@@ -411,6 +418,9 @@ fn missing_object_message(
         }
         Kind::Schema => {
             format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`")
+        }
+        Kind::Site if config.is_none_or(|config| config.sites.is_empty()) => {
+            format!("there is no site {name}: store it with `gwctl site set {name} FOLDER`")
         }
         Kind::RuleSet if visibility.is_all() => {
             format!(

@@ -306,17 +306,18 @@ fn check_action_count(route: &Route, violations: &mut Violations) {
         route.redirect.is_some(),
         route.respond.is_some(),
         route.compose.is_some(),
+        route.site.is_some(),
     ];
     match actions.iter().filter(|is_set| **is_set).count() {
         1 => {}
         0 => violations.add(
             "",
-            "has no action: set upstream, upstreams, redirect, respond or compose",
+            "has no action: set upstream, upstreams, redirect, respond, compose or site",
         ),
         _ => violations.add(
             "",
-            "has several actions: set only one of upstream, upstreams, redirect, respond and \
-             compose",
+            "has several actions: set only one of upstream, upstreams, redirect, respond, \
+             compose and site",
         ),
     }
 }
@@ -348,6 +349,29 @@ fn check_action(route: &Route, violations: &mut Violations) {
         ];
         let message = "has no effect, because redirect and respond forward no request: delete it";
         violations.refuse_fields("", &fields, message);
+    }
+
+    if route.site.is_some() {
+        let changes_more_than_path = RequestChanges {
+            path: None,
+            ..(*route.request).clone()
+        } != RequestChanges::default();
+        let fields = [
+            ("timeout", route.timeout != Default::default()),
+            ("raw_path", route.raw_path),
+            (
+                "response.public_urls",
+                route.response.public_urls == Some(true),
+            ),
+        ];
+        let message = "has no effect, because a site forwards no request: delete it";
+        violations.refuse_fields("", &fields, message);
+        if changes_more_than_path {
+            violations.add(
+                "request",
+                "may only have path, because a site forwards no request",
+            );
+        }
     }
 
     if let Some(compose) = &route.compose {

@@ -4,6 +4,7 @@ import * as api from "../api.js";
 import {
   card,
   changeButton,
+  FILE_KINDS,
   heading,
   mayList,
   mayWrite,
@@ -15,7 +16,7 @@ import {
 } from "../parts/blocks.js";
 import { CHANGED } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
-import { count, gwctl, plural } from "../parts/format.js";
+import { count, gwctl, plural, size } from "../parts/format.js";
 import { loadCertificates, loadTokens } from "../parts/inventory.js";
 import { summary } from "../parts/objects.js";
 import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
@@ -34,6 +35,7 @@ const TABS = {
   sink: "Sinks",
   floating_ip: "Floating IPs",
   secret: "Secrets",
+  site: "Sites",
   schema: "Schemas",
   rule_set: "Rule sets",
   revocation: "Revocations",
@@ -43,10 +45,11 @@ const TABS = {
 /** @type {Record<string, string>} */
 const KINDS = { policy: "Policies", certificate: "Certificates", ...TABS };
 
-/** The commands that add the objects that documents can't contain. @type {Record<string, string | undefined>} */
+/** The commands that add the objects that the console can't add. @type {Record<string, string | undefined>} */
 const ADDED_BY = {
   certificate: "gwctl certificate add",
   secret: "gwctl secret set",
+  site: "gwctl site set",
   schema: "gwctl schema set",
   rule_set: "gwctl rule-set set",
   revocation: "gwctl revocation add",
@@ -71,11 +74,11 @@ const FIELDS = { name: "Fields", cell: ({ spec }) => summary(spec) && h("code", 
 const FILES = {
   name: "Files",
   cell: ({ spec }) => {
-    const files = Object.entries(/** @type {Api.ShownFiles} */ (spec).files);
-    const bytes = files.reduce((sum, [, size]) => sum + size, 0);
-    return `${files.length === 1 ? files[0][0] : plural(files.length, "file")}, ${
-      count(Math.ceil(bytes / 1024))
-    }\u00a0KiB`;
+    const shown = /** @type {Api.ShownFiles | Api.ShownSite} */ (spec);
+    if ("file_count" in shown) return `${plural(shown.file_count, "file")}, ${size(shown.bytes)}`;
+    const files = Object.entries(shown.files);
+    const total = files.reduce((sum, [, bytes]) => sum + bytes, 0);
+    return `${files.length === 1 ? files[0][0] : plural(files.length, "file")}, ${size(total)}`;
   },
 };
 
@@ -89,7 +92,7 @@ const DELETE = {
 /** The columns after the name. @param {string} kind @returns {Promise<Column<Api.Item>[]>} */
 async function loadColumns(kind) {
   if (kind === "secret") return [CHANGED, DELETE];
-  if (kind === "schema" || kind === "rule_set") return [FILES, CHANGED, DELETE];
+  if (FILE_KINDS.includes(kind)) return [FILES, CHANGED, DELETE];
   if (kind !== "policy") return [FIELDS, CHANGED];
   const counts = new Map(Object.entries((await api.policyStats()).policies));
   /** @param {string} name @param {"admitted" | "refused"} outcome @returns {Column<Api.Item>} */
@@ -150,7 +153,7 @@ export async function load() {
         ? ["To add one, use ", h("code", {}, ADDED_BY[chosen]), "."]
         : !TABS[chosen] && "Authentication, limits and other rules for the requests of routes.",
       TEAM_KINDS.includes(chosen) && teamFilter(),
-      PLURALS[chosen] && mayWrite(chosen) &&
+      PLURALS[chosen] && !ADDED_BY[chosen] && mayWrite(chosen) &&
         changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
     ),
     TABS[chosen] && tabs("config", TABS, chosen, hasTab),

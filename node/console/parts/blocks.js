@@ -144,6 +144,9 @@ export const PLURALS = {
   floating_ip: "floating_ips",
   registry: "registries",
   team: "teams",
+  site: "sites",
+  schema: "schemas",
+  rule_set: "rule_sets",
 };
 
 /** The path of the objects of a kind, below /v1/. @param {string} kind */
@@ -157,7 +160,10 @@ export const mayList = (kind) => mayCall(`GET /v1/${pathOf(kind)}`);
 export const mayWrite = (kind) => mayCall(`PUT /v1/${pathOf(kind)}/{name}`);
 
 /** The kinds with a list whose objects a team can own. */
-export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema"];
+export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema", "site"];
+
+/** The kinds whose objects have files. */
+export const FILE_KINDS = ["site", "schema", "rule_set"];
 
 /** The kinds whose page has the name of the kind. */
 const OWN_PAGES = ["route", "consumer", "node"];

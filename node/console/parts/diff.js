@@ -2,7 +2,7 @@
 
 import { badge } from "./blocks.js";
 import { h } from "./dom.js";
-import { plural } from "./format.js";
+import { count, plural } from "./format.js";
 import { yaml } from "./yaml.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -14,7 +14,7 @@ const STEPS_MAX = 30;
 /** If the two sides have more pairs of lines, all lines between the first and the last change count as changed. */
 const PAIRS_MAX = 1_000_000;
 
-/** @typedef {{sign: " " | "-" | "+" | "…", text: string}} Line */
+/** @typedef {{sign: " " | "-" | "+" | "~" | "…", text: string}} Line */
 
 /**
  * Compares two lists of lines by their longest common subsequence.
@@ -68,8 +68,28 @@ export function shorten(lines) {
   );
 }
 
+/** @param {Line[]} lines */
+const showLines = (lines) =>
+  lines.length > 0 && h(
+    "pre",
+    {},
+    lines.map(({ sign, text }) =>
+      h(sign === "+" ? "ins" : sign === "-" ? "del" : "span", {}, `${sign} ${text}\n`)
+    ),
+  );
+
+/** @param {Api.FileChanges} files */
+function showFiles({ added, changed, deleted, examples }) {
+  const lines = examples.map((line) => /** @type {Line} */ ({ sign: line[0], text: line.slice(2) }));
+  if (added + changed + deleted > lines.length) lines.push({ sign: "…", text: "" });
+  return [
+    h("p", {}, `Files: ${count(added)} added, ${count(changed)} changed, ${count(deleted)} deleted`),
+    showLines(lines),
+  ];
+}
+
 /** @param {Api.ObjectChange} step */
-function showStep({ verb, kind, name, before, after }) {
+function showStep({ verb, kind, name, before, after, files }) {
   const linesOf = (/** @type {unknown} */ spec) => Object.keys(spec ?? {}).length ? yaml(spec) : [];
   const lines = shorten(compare(linesOf(before), linesOf(after)));
   const tone = verb === "create" ? "good" : verb === "delete" ? "bad" : "warn";
@@ -77,13 +97,8 @@ function showStep({ verb, kind, name, before, after }) {
     "div",
     { class: "diff" },
     h("p", {}, badge(tone, verb), ` ${kind.replace("_", " ")} `, h("strong", {}, name)),
-    lines.length > 0 && h(
-      "pre",
-      {},
-      lines.map(({ sign, text }) =>
-        h(sign === "+" ? "ins" : sign === "-" ? "del" : "span", {}, `${sign} ${text}\n`)
-      ),
-    ),
+    showLines(lines),
+    files && showFiles(files),
   );
 }
 

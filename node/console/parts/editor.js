@@ -5,6 +5,7 @@ import { chosenTeam } from "../state.js";
 import { address, field, PLURALS, TEAM_KINDS, withCode } from "./blocks.js";
 import { Dialog, propose, textOf } from "./change.js";
 import { h } from "./dom.js";
+import { ownFields } from "./objects.js";
 import { showsOwners, teamOptions } from "./owners.js";
 import { planDocument } from "./plans.js";
 import { yaml } from "./yaml.js";
@@ -146,7 +147,7 @@ async function examplesOf(kind) {
  */
 export async function editYaml(item, kind = "") {
   const examples = item ? undefined : await examplesOf(kind);
-  if (!examples) return editDocument(item ?? { kind }, item);
+  if (!examples) return editDocument(item ? { ...item, spec: ownFields(item) } : { kind }, item);
   const title = `Add ${/^[aeiou]/.test(kind) ? "an" : "a"} ${kind}`;
   const dialog = new Dialog(title);
   const choose = (/** @type {() => void} */ next) => () => {
@@ -183,7 +184,7 @@ export async function editYaml(item, kind = "") {
   );
 }
 
-/** @param {{kind: string}} start @param {Api.Item} [item] */
+/** @param {{kind: string, spec?: object}} start @param {Api.Item} [item] */
 function editDocument(start, item) {
   return edit(
     item ? `Edit ${item.kind.replace("_", "-")} ${item.name}` : "Apply a document",

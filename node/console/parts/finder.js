@@ -85,8 +85,8 @@ async function findObjects(text) {
   // A URL becomes two words: its host and its path.
   const q = text.replace(/^https?:\/\//, "").replace(/(\/\S*?)[?#]\S*$/, "$1")
     .replace(/^([^\s/:=]+)(:\d+)?\//, "$1 /");
-  const kinds =
-    /** @type {const} */ (["consumers", "upstreams", "policies", "groups", "tcp_routes", "certificates"]);
+  /** @type {(keyof import("../types.d.ts").Specs)[]} */
+  const kinds = ["consumers", "upstreams", "sites", "policies", "groups", "tcp_routes", "certificates"];
   const [routes, ...others] = await Promise.all([
     api.list("routes", { q, limit: 8 }),
     ...kinds.filter((kind) => mayCall(`GET /v1/${kind}`)).map((kind) => api.list(kind, { q, limit: 4 })),

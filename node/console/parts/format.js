@@ -9,6 +9,9 @@ export const plural = (number, one, many = `${one}s`) => `${count(number)} ${num
 /** @param {number} part from 0 to 1 */
 export const percent = (part) => `${(part * 100).toFixed(1)}\u00a0%`;
 
+/** Rounds up to whole KiB. @param {number} bytes */
+export const size = (bytes) => `${count(Math.ceil(bytes / 1024))}\u00a0KiB`;
+
 /** @param {number} ms */
 export function duration(ms) {
   if (ms < 10) return `${ms.toFixed(1)}\u00a0ms`;

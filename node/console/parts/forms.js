@@ -224,11 +224,15 @@ export function upstreamOf(texts, routeSetsHost) {
 export async function editRoute(item) {
   const old = item?.spec ?? {};
   const team = item ? item.team : chosenTeam();
-  const [first, own, upstreams] = await Promise.all([
+  const [first, own, upstreams, ownSites] = await Promise.all([
     usableItems("policies", team),
     old.policies ? itemsOf("policies", { q: `name=${old.policies}` }) : [],
     usableItems("upstreams", team),
+    !item || old.site ? ownItems("sites", team) : [],
   ]);
+  // The first choice is the default.
+  const sites = [...new Set([old.site ?? "", ...ownSites.map(({ name }) => name)])];
+  const offersSites = sites.some((name) => name);
   const policies = new Map([...own, ...first].map(({ name, spec }) => [name, spec]));
   const hasKeys = (/** @type {string[]} */ names) =>
     names.some((name) => policies.get(name)?.type === "api-key");
@@ -264,10 +268,11 @@ export async function editRoute(item) {
         value: old.upstream,
         placeholder: "http://10.0.1.11:8080",
         list: "upstreams",
-        required: true,
+        required: !offersSites,
       }),
       "The URLs of servers, or the name of an upstream",
     ),
+    offersSites && field("Serve a site", select("site", sites.map((name) => [name, name || "none"]))),
     h("datalist", { id: "upstreams" }, upstreams.map(({ name }) => h("option", { value: name }))),
     shortcuts(hasKeys(old.policies ?? [])),
     choices("Existing policies", "policy", [...policies.keys()], old.policies, describe),
@@ -281,6 +286,10 @@ export async function editRoute(item) {
       wordsOf(data, "to"),
     ];
     const [policy, hasUrls] = [data.getAll("policy").map(String), to.length > 1 || to.join().includes(":")];
+    const site = textOf(data, "site") || undefined;
+    if (!item && Boolean(site) === (to.length > 0)) {
+      throw new Error("Either say where the route forwards to, or choose a site.");
+    }
     if (!item) await checkIsNew("routes", name);
     if (hasUrls) {
       await checkIsNew("upstreams", name, "Forward to it by its name, or edit it on the page Upstreams.");
@@ -299,6 +308,7 @@ export async function editRoute(item) {
       match: hasPrefix && prefix ? [{ ...match, path: { prefix } }] : old.match,
       policies: orNothing(policy),
       upstream: hasUrls ? name : to[0],
+      site,
     };
     const document = {
       version: 1,
@@ -312,6 +322,7 @@ export async function editRoute(item) {
       host: hosts,
       path: hasPrefix ? prefix : "",
       [hasUrls ? "to" : "upstream"]: to,
+      site,
       policy,
       label,
       remove,

@@ -1,6 +1,6 @@
 // Describes objects of the config.
 
-import { card, changeButton, joined, mayWrite, named } from "./blocks.js";
+import { card, changeButton, FILE_KINDS, joined, mayWrite, named } from "./blocks.js";
 import { EVENT } from "./columns.js";
 import { h } from "./dom.js";
 import { belongsToController } from "./owners.js";
@@ -53,6 +53,7 @@ export function policiesOf({ spec, required_policies: required = [], partly_requ
 export function destination({ name, spec: route }) {
   const canary = route.canary && [", ", named("upstream", route.canary.upstream), canaryBadge(name)];
   if (route.upstream) return [named("upstream", route.upstream), canary];
+  if (route.site) return ["site ", named("site", route.site)];
   if (route.upstreams) {
     return joined(
       route.upstreams.map((split) => [
@@ -74,6 +75,12 @@ export function summary(spec, length = 90) {
   const text = JSON.stringify({ ...spec, type: undefined }).slice(1, -1).replace(/"([:,])|(,)"/g, "$1$2 ")
     .replaceAll('"', "");
   return text.length > length ? `${text.slice(0, length)}…` : text || undefined;
+}
+
+/** The fields for a document, without those that the node adds about files. @param {Api.Item} item */
+export function ownFields({ kind, spec }) {
+  const facts = FILE_KINDS.includes(kind) ? ["files", "file_count", "bytes"] : [];
+  return Object.fromEntries(Object.entries(spec).filter(([name]) => !facts.includes(name)));
 }
 
 /** The object in Kubernetes from which a route was generated. @param {Api.Route} route */
@@ -103,6 +110,6 @@ export function configAndHistory(item, history) {
         ? "The history has no change of this team."
         : "The last change is older than the history.",
     }),
-    card("Config", h("pre", { class: "inside" }, yaml(item.spec).join("\n"))),
+    card("Config", h("pre", { class: "inside" }, yaml(ownFields(item)).join("\n"))),
   );
 }

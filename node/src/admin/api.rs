@@ -16,6 +16,7 @@ mod cluster;
 pub(crate) mod console;
 mod content;
 mod effects;
+mod file_lists;
 mod files;
 mod guard;
 mod health;
@@ -42,6 +43,7 @@ mod tap;
 mod tokens;
 mod traffic;
 mod trial;
+mod uploads;
 mod usage;
 mod violations;
 mod warnings;
@@ -78,6 +80,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         certificates::endpoints,
         cluster::endpoints,
         console::endpoints,
+        file_lists::endpoints,
         files::endpoints,
         health::endpoints,
         history::endpoints,
@@ -100,6 +103,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         tokens::endpoints,
         traffic::endpoints,
         trial::endpoints,
+        uploads::endpoints,
         usage::endpoints,
     ];
     let built_in = modules.into_iter().flat_map(|endpoints| endpoints());

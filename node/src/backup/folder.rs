@@ -6,6 +6,7 @@ use std::{
     io::{self, BufReader, Write},
     os::fd::AsRawFd,
     path::{Path, PathBuf},
+    time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, anyhow};
@@ -16,13 +17,15 @@ use raft::RestoreSource;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::NamedTempFile;
 
-use super::PART_BYTES;
+use super::{PART_BYTES, side_folder};
 use crate::traffic::backup::Days;
 
 /// The name of a draft is `.OWNER-`, this many random characters, and [`DRAFT_SUFFIX`].
 const DRAFT_RANDOM_BYTES: usize = 8;
 const DRAFT_SUFFIX: &str = ".partial";
 const DAY_S: i64 = 86_400;
+/// Some file systems round the time of a file.
+const FILE_TIME_PRECISION: Duration = Duration::from_secs(60);
 
 /// A directory with backups, which other nodes and programs may use too.
 #[derive(Clone)]
@@ -156,6 +159,44 @@ impl Folder {
                 self.delete(&name)?;
             }
         }
+
+        let Some((oldest, _)) = self.scan(now)?.into_iter().next() else {
+            return Ok(());
+        };
+        let oldest = file_time(oldest) - FILE_TIME_PRECISION;
+        side_folder::prune(&self.path, &self.owner, oldest).context("delete old chunks")
+    }
+
+    /// Moves the files of the config out of a backup of this `time` if they are large, and writes
+    /// those chunks that the side folder lacks.
+    pub(super) fn share_files(
+        &self,
+        backup: &mut raft::Backup,
+        keys: &[PublicKey],
+        time: Timestamp,
+    ) -> anyhow::Result<()> {
+        let name = side_folder::name(&self.owner, keys);
+        let folder = self.path.join(&name);
+        let chunks = backup.move_files_aside(&name);
+        if !chunks.is_empty() && !folder.is_dir() {
+            fs::create_dir(&folder)?;
+            base::file::sync_parent(&folder)?;
+        }
+
+        for (holder, digest) in chunks {
+            let path = side_folder::chunk_path(&folder, &holder, digest);
+            if side_folder::mark_needed(&path, file_time(time))? {
+                continue;
+            }
+            let chunk = backup.read_chunk(&holder, digest)?;
+            let (encryptor, _) = backup_keys::encryptor_with_throwaway_key(keys)?;
+            let draft = self.create_draft()?;
+            let mut writer = encryptor.wrap_output(draft.file())?;
+            writer.write_all(chunk.data())?;
+            writer.finish()?.set_modified(file_time(time))?;
+            draft.file().sync_all()?;
+            draft.publish(&path)?;
+        }
         Ok(())
     }
 
@@ -208,6 +249,10 @@ impl Folder {
     }
 }
 
+fn file_time(time: Timestamp) -> SystemTime {
+    SystemTime::UNIX_EPOCH + time.as_duration().unsigned_abs()
+}
+
 fn encrypt(
     read_at: impl Fn(&mut [u8], u64) -> io::Result<usize>,
     encryptor: age::Encryptor,
@@ -231,8 +276,8 @@ fn check(name: &Path, file: File, key: &dyn age::Identity) -> anyhow::Result<()>
     let decrypted = age::Decryptor::new_buffered(BufReader::new(file))
         .and_then(|decryptor| decryptor.decrypt(std::iter::once(key)))
         .map_err(|error| anyhow!("{error}"))?;
-    RestoreSource::from_backup(name, Days::verify(Box::new(decrypted))?)?;
-    Ok(())
+    let mut input = Days::verify(Box::new(decrypted))?;
+    RestoreSource::from_backup(name, &mut input)?.read_files(name, input, |_, _| Ok(()))
 }
 
 #[cfg(test)]

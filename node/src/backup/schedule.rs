@@ -185,13 +185,17 @@ impl Scheduler<'_> {
         let is_due = current.is_due(last_backup.as_ref(), every, clock::unix_time());
 
         if is_due {
-            let Some(content) = self.collect().await? else {
+            let Some(mut content) = self.collect().await? else {
                 return Ok(MEMBER_INTERVAL);
             };
             let folder = folder.clone();
             let keys = self.settings.backup_encrypt_to.clone();
             let revision = content.state.revision;
-            let write = move || folder.write(|part, at| content.read_at(part, at), &keys, now);
+            let write = move || {
+                let shared = folder.share_files(&mut content.state, &keys, now);
+                shared.context("write the files of the config")?;
+                folder.write(|part, at| content.read_at(part, at), &keys, now)
+            };
             let name = self.status.run_blocking(WRITE_TIMEOUT, write).await?;
             tracing::info!(file = %name, %revision, "wrote a backup");
             newest_s = now.as_second();

@@ -59,7 +59,8 @@ pub(super) async fn run(settings: Settings, catalog: Catalog) -> anyhow::Result<
     };
     for kind in Kind::ALL {
         let has_pem = pem_fields::of_kind(kind).next().is_some();
-        if !kind.is_in_documents() && !has_pem {
+        // 0.4.0 has no sites, and lists only the sizes of a schema's or a rule set's files.
+        if kind.has_files() || (!kind.is_in_documents() && !has_pem) {
             continue;
         }
         for Object { name, spec, .. } in Box::pin(list(&settings.data, kind)).await? {
@@ -112,7 +113,7 @@ fn hosts_of(certificate: &Value) -> Vec<String> {
 }
 
 fn find(catalog: &Catalog, document: &Value, surroundings: &Surroundings) -> AffectedObjects {
-    let (report, config) = check_document(&document.to_string(), &Origins::default(), catalog);
+    let (report, config) = check_document(&document.to_string(), &Origins::default(), &[], catalog);
     let refused = refused_objects(&config, &report.refused_paths);
     let policies = compile_policies(catalog, &config);
     let contested_hosts = contested_hosts(&surroundings.https_hosts);

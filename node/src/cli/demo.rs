@@ -354,6 +354,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
     let schema = PutSchema {
         name: Name::new("demo-greeter").context("a name")?,
         skip_unsupported: None,
+        dry_run: None,
     };
     request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
 
@@ -362,6 +363,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         prune: false,
         keep: Vec::new(),
         dry_run: false,
+        versions: Vec::new(),
     };
     let wait_for_all = CommonParameters {
         wait: Some(WaitFor::All),

@@ -2,10 +2,11 @@
 //! after the majority was lost.
 
 mod decryption;
+mod files;
 
 use std::{
     fs::File,
-    io::{self, Write},
+    io::{self, BufReader, Write},
     path::{Path, PathBuf},
 };
 
@@ -18,6 +19,7 @@ use model::Revision;
 use raft::{RestoreSource, Storage};
 
 pub(crate) use self::decryption::Key;
+use self::files::BackupFiles;
 use crate::{
     cluster::{address, counters::snapshots},
     identity::{self, NodeIdentity, NodeInfo},
@@ -69,12 +71,25 @@ pub(crate) async fn run(
     } else {
         None
     };
-    let source = if from.is_dir() {
+    let mut source = if from.is_dir() {
         Source::read_member(&from, &key, data_key.as_ref())?
     } else {
         Source::read_backup(&from, &key)?
     };
-    print_contents(&from, &source.state, &source.statistics, &catalog)?;
+    // A restore verifies the files while it writes them.
+    if settings.is_none()
+        && let Some(files) = source.files.take()
+    {
+        files.read(&source.state, &key, |_, _| Ok(()))?;
+    }
+    let is_verified = source.files.is_none();
+    print_contents(
+        &from,
+        is_verified,
+        &source.state,
+        &source.statistics,
+        &catalog,
+    )?;
 
     let Some(settings) = settings else {
         return Ok(());
@@ -91,7 +106,7 @@ pub(crate) async fn run(
             );
         }
     }
-    restore(source, settings, data_key).await
+    restore(source, &key, settings, data_key).await
 }
 
 /// Returns a line for each data directory beside `target` with changes that `backup` lacks, such as
@@ -143,6 +158,8 @@ fn last_change(state: &RestoreSource) -> Option<Timestamp> {
 struct Source {
     state: RestoreSource,
     statistics: Statistics,
+    /// The rest of a backup, if it has files of the config that are not read yet.
+    files: Option<BackupFiles>,
 }
 
 impl Source {
@@ -164,14 +181,18 @@ impl Source {
         Ok(Self {
             state: RestoreSource::from_data_dir(&member.data).map_err(not_restored)?,
             statistics: Statistics::Member(member.data),
+            files: None,
         })
     }
 
     fn read_backup(path: &Path, key: &Key) -> anyhow::Result<Self> {
         let (days, snapshot) = Days::read(key.open(path)?)
             .map_err(|error| not_restored(format!("{}: {error:#}", path.display())))?;
+        let mut input = BufReader::new(snapshot);
+        let state = RestoreSource::from_backup(path, &mut input).map_err(not_restored)?;
         Ok(Self {
-            state: RestoreSource::from_backup(path, snapshot).map_err(not_restored)?,
+            files: state.has_files().then(|| BackupFiles::new(path, input)),
+            state,
             statistics: Statistics::Backup(days),
         })
     }
@@ -185,10 +206,15 @@ fn not_restored(error: impl std::fmt::Display) -> anyhow::Error {
 /// Founds a new cluster from `source` in the data directory of `settings`.
 async fn restore(
     source: Source,
+    key: &Key,
     settings: Settings,
     data_key: Option<DataKey>,
 ) -> anyhow::Result<()> {
-    let Source { state, statistics } = source;
+    let Source {
+        state,
+        statistics,
+        files,
+    } = source;
     let cluster = state.cluster();
     let voting = settings.voting();
     let advertise = settings.advertise.context(
@@ -199,6 +225,7 @@ async fn restore(
     let _lock = lock(&settings.data)?;
     prepare_empty_directory(&unlocked.data)?;
     let data = data_key::encrypt(&settings.data, data_key.as_ref())?;
+    files::restore(&state, files, key, &data)?;
     // Called for its effect: it stores the address, which is used until the setting changes.
     address::choose(&data, None, Some(&advertise), None);
 
@@ -271,19 +298,21 @@ fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision,
 /// Prints the contents of the source `from`.
 fn print_contents(
     from: &Path,
+    is_verified: bool,
     state: &RestoreSource,
     statistics: &Statistics,
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
     let cluster = state.cluster();
     let revision = state.revision();
+    let verdict = if is_verified { "is sound" } else { "contains" };
     let founding = cluster
         .founding
         .as_ref()
         .context("this node was never part of a cluster")?;
     let _ = writeln!(
         io::stdout(),
-        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin \
+        "{} {verdict}: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin \
          tokens",
         from.display(),
         founding.cluster_id.escape_default(),
@@ -335,6 +364,7 @@ fn prepare_empty_directory(data: &DataDir) -> anyhow::Result<()> {
     if !has_cluster {
         // If the storage can't be deleted, the check below reports its files.
         let was_deleted = Storage::delete_if_unused(data).unwrap_or(false);
+        RestoreSource::discard_chunks(data);
         if was_deleted {
             return Ok(());
         }

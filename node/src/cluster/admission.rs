@@ -13,6 +13,7 @@ use model::{
     Change, Config, Name, Op, Owner, PolicyCatalog, Violation, ViolationKind,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     feature::FeatureLevel,
+    files::FILES_LEVEL,
     gate::{Intent, Losses},
     schema::Marks,
 };
@@ -158,6 +159,7 @@ impl Admission for Checks {
             }
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::base(),
+            Command::Contents(..) => FeatureLevel::from_number(FILES_LEVEL.into()),
         }
     }
 }

@@ -7,8 +7,9 @@ use model::{
     Config, Kind, Name, Op, Owner, Violation, ViolationKind,
     check::{VIOLATIONS_MAX, outside_references},
     document::{self, Document},
+    files::Digest,
 };
-use model_files::Origins;
+use model_files::{LocalFiles, Origins};
 use serde::Serialize;
 use serde_json::json;
 
@@ -31,7 +32,7 @@ pub(crate) struct Report {
     pub(crate) warnings: Vec<String>,
     /// The values of `--unprotect` that a first apply needs. Empty if there are errors.
     pub(crate) unprotect: Vec<String>,
-    /// The objects that the documents name, but can't contain.
+    /// The objects that the documents name, but don't contain, or contain without their files.
     pub(crate) must_exist: BTreeSet<NamedObject>,
     /// The number of objects in the documents.
     pub(crate) objects: usize,
@@ -47,7 +48,13 @@ impl Files {
     /// Checks the files with the policy types of `catalog`.
     pub(crate) fn check(&self, catalog: &Catalog) -> Report {
         match self.read() {
-            Ok((text, origins)) => check_document(&text, &origins, catalog).0,
+            Ok(merged) => {
+                let text = merged.json.unwrap_or_default();
+                let (mut report, _) =
+                    check_document(&text, &merged.origins, &merged.files, catalog);
+                report.warnings.extend(merged.warnings);
+                report
+            }
             Err(errors) => Report {
                 errors,
                 ..Report::default()
@@ -56,12 +63,30 @@ impl Files {
     }
 }
 
-/// Checks a document. Also returns its config, in which secrets have stand-ins.
-pub(crate) fn check_document(text: &str, origins: &Origins, catalog: &Catalog) -> (Report, Config) {
-    let (document, parse_errors) = Document::read_leniently(text, &Config::default(), catalog);
+/// Checks a document with the `files` that it names. Also returns its config, in which secrets have
+/// stand-ins.
+pub(crate) fn check_document(
+    text: &str,
+    origins: &Origins,
+    files: &[LocalFiles],
+    catalog: &Catalog,
+) -> (Report, Config) {
+    let (mut document, parse_errors) = Document::read_leniently(text, &Config::default(), catalog);
+    let objects = document.objects.len();
+    // Only a cluster has the files of a mere digest, so such an object counts as stored there.
+    let local = BTreeSet::from_iter(files.iter().map(|local| (local.kind, &local.name)));
+    document.objects.retain(|(kind, name), doc| {
+        Digest::named_by(*kind, doc).is_none() || local.contains(&(*kind, name))
+    });
+
     let mut after = Config::default();
     let ops = document.change(&Config::default()).ops;
     apply(&mut after, ops.clone());
+    for local in files {
+        local.assume_in(&mut after);
+    }
+    let mut empty = Config::default();
+    empty.contents.clone_from(&after.contents);
 
     // Documents can't contain some objects, such as secrets. Assume that the cluster has them.
     let references = outside_references(&after, catalog);
@@ -73,7 +98,7 @@ pub(crate) fn check_document(text: &str, origins: &Origins, catalog: &Catalog) -
         })
         .collect();
     let secrets = stand_in_secrets(&must_exist);
-    let mut before = Config::default();
+    let mut before = empty.clone();
     apply(&mut before, secrets.clone());
     apply(&mut after, secrets);
 
@@ -94,7 +119,6 @@ pub(crate) fn check_document(text: &str, origins: &Origins, catalog: &Catalog) -
     let is_at_secret =
         |violation: &Violation| ignored_fields.contains(&*format!("{}.secret", violation.path));
     if violations.iter().any(is_at_secret) {
-        let empty = Config::default();
         let own = all_violations(catalog, &empty, &document, &ops, &parse_errors);
         violations.retain(|violation| !is_at_secret(violation) || own.contains(violation));
     }
@@ -129,7 +153,7 @@ pub(crate) fn check_document(text: &str, origins: &Origins, catalog: &Catalog) -
         warnings,
         unprotect,
         must_exist,
-        objects: document.objects.len(),
+        objects,
     };
     (report, after)
 }
@@ -251,6 +275,7 @@ mod tests {
 
     fn check(text: &str) -> Report {
         let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("index.html"), "hello").unwrap();
         let path = folder.path().join("a.yaml");
         std::fs::write(&path, text).unwrap();
         let files = Files {
@@ -396,6 +421,29 @@ routes:
             .map(|object| object.name.as_str())
             .collect();
         assert_eq!(names, ["client", "hook", "htpasswd", "shop", "crs"]);
+    }
+
+    #[test]
+    fn only_the_files_that_from_names_are_checked() {
+        let report = |site: &str| {
+            check(&format!(
+                "version: 1\nsites: {{a: {{{site}}}}}\nroutes: {{a: {{site: a}}}}"
+            ))
+        };
+        let local = report("from: index.html, fallback: /index.html");
+        assert!(
+            local.errors.is_empty() && local.must_exist.is_empty(),
+            "{local:?}"
+        );
+
+        let errors = report("from: index.html, fallback: /app.html")
+            .errors
+            .concat();
+        assert!(errors.contains("a.yaml:2: sites.a.fallback"), "{errors}");
+
+        let exported = report(&format!("digest: {}", "a".repeat(64)));
+        assert_eq!(exported.errors, [""; 0]);
+        assert_eq!(exported.must_exist.len(), 1);
     }
 
     #[test]

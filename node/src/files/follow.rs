@@ -7,19 +7,31 @@
 //! document without objects is an error, because a truncated file can look like that. A removed
 //! consumer with keys or a block is only disabled, and the files no longer own it.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use model::{Config, Op, Revision, Violation, document::Document};
+use model::{Change, Config, Op, Revision, Violation, document::Document, files::Digest};
+use model_files::{LocalFiles, MergedDocument};
 use tokio::task::block_in_place;
 
 use super::{
-    Files,
+    Files, error_lines,
     ownership::{self, LastSave, Objects, SaveEffect},
-    serve::LOG_TARGET,
-    watch::{POLL_INTERVAL, Watcher},
+    serve::{LOG_TARGET, includes_data_dir},
+    watch::Watcher,
 };
-use crate::{admin, cluster::handle::ClusterHandle, node::Node, tokens::sha256_hex};
+use crate::{
+    admin,
+    cluster::{admission, handle::ClusterHandle},
+    node::Node,
+    tokens::sha256_hex,
+    uploads::store_version,
+};
 
+/// The backoff after files could not be stored. Each attempt reads all of them again.
+const STORE_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum number of objects in the line about a change.
 const SUMMARY_OBJECTS_MAX: usize = 5;
 
@@ -31,6 +43,8 @@ struct Failure {
     invalid_at: Option<Revision>,
     /// The option that confirms a valid save which ends a protection.
     flag: Option<String>,
+    /// The earliest time of the next attempt with the same save.
+    retry_at: Instant,
 }
 
 impl Failure {
@@ -40,6 +54,7 @@ impl Failure {
             errors,
             invalid_at: Some(config.revision),
             flag: None,
+            retry_at: Instant::now(),
         }
     }
 
@@ -49,6 +64,7 @@ impl Failure {
             errors: vec![error.to_string()],
             invalid_at: None,
             flag: None,
+            retry_at: Instant::now(),
         }
     }
 }
@@ -63,7 +79,10 @@ enum Trigger {
 
 /// Follows the files until another node joins.
 pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Files) {
-    let mut watcher = block_in_place(|| Watcher::new(files.paths()));
+    let mut watcher = block_in_place(|| {
+        let references = files.read_draft().map(|draft| draft.references().to_vec());
+        Watcher::new(files.paths(), references.unwrap_or_default())
+    });
     // The state of the files at the last attempt. `None` before the first attempt.
     let mut tried_stamps = None;
     let mut failure: Option<Failure> = None;
@@ -71,9 +90,9 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
     while cluster.consensus.cluster().borrow().nodes.len() <= 1 {
         let config = cluster.consensus.config().borrow().clone();
         let is_new_save = tried_stamps.as_ref() != Some(&watcher.stamps);
-        let should_retry = failure
-            .as_ref()
-            .is_some_and(|failure| failure.invalid_at != Some(config.revision));
+        let should_retry = failure.as_ref().is_some_and(|failure| {
+            failure.invalid_at != Some(config.revision) && failure.retry_at <= Instant::now()
+        });
 
         // A confirmation is only for the save that its sender has seen in the log.
         let confirmation = node
@@ -84,7 +103,7 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
             .filter(|_| !is_new_save);
 
         if watcher.is_quiet() && (is_new_save || should_retry || confirmation.is_some()) {
-            let contents = block_in_place(|| files.read());
+            let contents = block_in_place(|| read(node, files, &mut watcher));
             block_in_place(|| watcher.poll());
             // Check again: if another save began during the read, the text may be incomplete.
             if watcher.is_quiet() {
@@ -114,9 +133,28 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
             }
         }
 
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(watcher.interval).await;
         block_in_place(|| watcher.poll());
     }
+}
+
+/// Reads the documents and the files that they name. `watcher` follows these files from now on,
+/// also if they have errors.
+fn read(node: &Node, files: &Files, watcher: &mut Watcher) -> Result<MergedDocument, Vec<String>> {
+    let draft = files.read_draft()?;
+    let references = draft.references();
+    if let Some(reference) = references
+        .iter()
+        .find(|reference| includes_data_dir(&reference.path, &node.data))
+    {
+        return Err(vec![format!(
+            "{}: this folder contains the data directory: choose another directory with --data",
+            reference.field()
+        )]);
+    }
+
+    watcher.references = references.to_vec();
+    draft.finish().map_err(error_lines)
 }
 
 /// Publishes the result of an attempt, and logs its errors unless they repeat `previous_errors`.
@@ -164,16 +202,22 @@ fn report(
 }
 
 /// Changes the config to match the files, and records which objects they own. `contents` is the
-/// result of [`Files::read`].
+/// result of [`read`].
 async fn apply(
     node: &Arc<Node>,
     config: &Config,
     files: &Files,
-    contents: Result<(String, model_files::Origins), Vec<String>>,
+    contents: Result<MergedDocument, Vec<String>>,
     trigger: Trigger,
     unprotect: Option<String>,
 ) -> Result<(), Failure> {
-    let (text, origins) = contents.map_err(|errors| Failure::invalid(errors, config))?;
+    let MergedDocument {
+        json,
+        origins,
+        files: mut missing,
+        warnings,
+    } = contents.map_err(|errors| Failure::invalid(errors, config))?;
+    let text = json.unwrap_or_default();
     let invalid = |violations: Vec<Violation>| {
         let errors = violations
             .iter()
@@ -182,10 +226,22 @@ async fn apply(
         Failure::invalid(errors, config)
     };
 
+    // The save is checked as if its files were stored, so that an invalid save stores nothing.
+    let versions = Vec::from_iter(missing.iter().map(LocalFiles::digest));
+    missing.retain(|local| {
+        !config
+            .contents
+            .has(&config.holder_of(&local.name), local.digest())
+    });
+    let mut assumed = config.clone();
+    for local in &missing {
+        local.assume_in(&mut assumed);
+    }
+
     let data = &node.data;
     let owned = ownership::load(data).unwrap_or_default();
     let document =
-        block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
+        block_in_place(|| read_document(node, &assumed, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
 
     let last_save = LastSave::load(data);
@@ -203,6 +259,20 @@ async fn apply(
             files.name()
         );
         return Err(Failure::invalid(vec![error], config));
+    }
+
+    if !missing.is_empty() {
+        let change = Change {
+            base: config.revision,
+            ops: ops.clone(),
+        };
+        let violations = block_in_place(|| admission::violations(&node.catalog, &assumed, &change));
+        if !violations.is_empty() {
+            return Err(invalid(violations));
+        }
+        for local in &missing {
+            Box::pin(store_files(node, config, local, &versions)).await?;
+        }
     }
 
     if ops.is_empty() {
@@ -232,13 +302,38 @@ async fn apply(
         for loss in &written.unprotected {
             tracing::warn!(target: LOG_TARGET, "route {loss}");
         }
-        for warning in &written.warnings {
+        for warning in warnings.iter().chain(&written.warnings) {
             tracing::warn!(target: LOG_TARGET, "{warning}");
         }
     }
 
     warn_of_consumers(files, &effect);
     LastSave { digest }.store(data).map_err(Failure::transient)
+}
+
+/// Stores the files of one object. None of the save's `versions` makes room for them.
+async fn store_files(
+    node: &Arc<Node>,
+    config: &Config,
+    local: &LocalFiles,
+    versions: &[Digest],
+) -> Result<(), Failure> {
+    let holder = config.holder_of(&local.name);
+    let read_chunk =
+        |digest: Digest| block_in_place(|| local.read_chunk(digest)).map_err(|error| error.text);
+    let alongside = Vec::from_iter(
+        versions
+            .iter()
+            .copied()
+            .filter(|other| *other != local.digest()),
+    );
+
+    let chunks = local.sized_chunks();
+    let stored = store_version(node, holder, local.digest(), chunks, read_chunk, &alongside).await;
+    stored.map_err(|error| Failure {
+        retry_at: Instant::now() + STORE_BACKOFF,
+        ..Failure::transient(format!("{}.{}: {error}", local.kind.plural(), local.name))
+    })
 }
 
 /// Records which objects come from the files, in memory and on disk.

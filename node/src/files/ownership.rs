@@ -69,7 +69,12 @@ pub(super) struct SaveEffect {
 
 impl SaveEffect {
     /// Plans to apply `document`, and to remove the `owned` objects that it lacks.
-    pub(super) fn new(config: &Config, document: Document, owned: &Objects) -> Self {
+    pub(super) fn new(config: &Config, mut document: Document, owned: &Objects) -> Self {
+        // `owned` protects the sites, schemas and rule sets of other sources, so no key has to.
+        document
+            .sections
+            .extend(owned.iter().map(|(kind, _)| *kind));
+
         let mut ops = document.change(config).ops;
         let mut deletions = document.prune(config, Owner::Platform, &[]);
         deletions.retain(|op| owned.contains(&(op.kind(), op.name().clone())));

@@ -68,11 +68,15 @@ pub(crate) fn settings(raw: RawSettings) -> anyhow::Result<Settings> {
 }
 
 /// True if reading `folder` would also read the data directory. Hidden directories are skipped.
-fn includes_data_dir(folder: &str, canonical_data_dir: &Path) -> bool {
+pub(super) fn includes_data_dir(folder: &Path, data: &DataDir) -> bool {
+    let data_dir = std::fs::canonicalize(data.path()).or_else(|_| std::path::absolute(data.path()));
+    let Ok(data_dir) = data_dir else {
+        return false;
+    };
     let Ok(folder) = std::fs::canonicalize(folder) else {
         return false;
     };
-    let Ok(relative) = canonical_data_dir.strip_prefix(folder) else {
+    let Ok(relative) = data_dir.strip_prefix(folder) else {
         return false;
     };
     let is_hidden = relative
@@ -89,8 +93,6 @@ impl Files {
         data: &DataDir,
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
-        let canonical_data_dir =
-            std::fs::canonicalize(data.path()).or_else(|_| std::path::absolute(data.path()))?;
         for path in &self.paths() {
             let is_stream =
                 std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
@@ -99,7 +101,7 @@ impl Files {
                 "{path}: serve reads its files again, so it can't use a pipe"
             );
             ensure!(
-                !includes_data_dir(path, &canonical_data_dir),
+                !includes_data_dir(Path::new(path), data),
                 "{path}: this folder contains the data directory {}, whose files are no \
                  documents. Name the files, or choose another directory with --data",
                 data.path().display()
@@ -154,7 +156,8 @@ impl Files {
             return Ok(());
         }
 
-        let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
+        let merged = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
+        let text = merged.json.unwrap_or_default();
         let (document, _violations) = Document::read_leniently(&text, config, catalog);
         let ops = document.change(config).ops;
         let overwritten = ops

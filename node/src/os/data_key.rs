@@ -37,7 +37,7 @@ use crate::tokens;
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
 /// and unreadable files. The store is rebuilt. No other entry can have a secret.
-const REWRITTEN: [&str; 14] = [
+const REWRITTEN: [&str; 15] = [
     "identity.json",
     "forming.json",
     "joining.json",
@@ -52,6 +52,7 @@ const REWRITTEN: [&str; 14] = [
     "rate-limits",
     "log",
     "snapshots",
+    "files",
     "gateway/spools",
 ];
 

@@ -42,7 +42,7 @@ use crate::{
         audit_log, catch_up, certificates, clocks, drains, expiry, freshness, listing::Listing,
         private_keys, quotas, rotation,
     },
-    traffic,
+    traffic, uploads,
 };
 
 /// How often this node announces its state by gossip.
@@ -240,6 +240,11 @@ impl Runner {
         });
         self.spawn_restarted(cluster, |node, cluster| {
             expiry::remove_periodically(cluster, node.clocks.subscribe())
+        });
+        self.spawn_restarted(cluster, uploads::migration::run_on_leader);
+        self.spawn_restarted(cluster, |_, cluster| uploads::repair::run(cluster));
+        self.spawn_restarted(cluster, |node, cluster| {
+            uploads::expiry::drop_periodically(cluster, node.clocks.subscribe())
         });
         self.spawn_restarted(cluster, |node, cluster| {
             rotation::rotate_periodically(cluster, node.catalog.clone(), node.clocks.subscribe())

@@ -272,6 +272,7 @@ impl Runner {
         admin::api::add_responders(responders, node);
         traffic::add_responders(responders, &node.traffic, &node.cluster);
         clocks::add_responders(responders);
+        crate::uploads::add_responders(responders, node);
         crate::tasks::quotas::removal::add_responders(responders, node);
         counters::add_responders(responders, &counters.view());
         acme::add_responders(responders, challenges, node.settings.options.connector());

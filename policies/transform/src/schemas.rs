@@ -1,12 +1,7 @@
 //! Loads and checks API descriptions: the stored OpenAPI documents and `.proto` files.
 
-use std::collections::BTreeMap;
-
-use model::{Config, FileSet, Kind, Name};
-use policy::{BuildContext, Violations, support::unpack};
-
-/// The files of a description, by name.
-pub(crate) type Files = BTreeMap<String, String>;
+use model::{Config, Kind, Name, PolicyFiles, files::Texts};
+use policy::{BuildContext, Violations};
 
 /// What to do about operations that are not supported.
 pub(crate) const ADVICE: &str = "some operations are not supported: correct them, or leave them \
@@ -18,18 +13,19 @@ pub(crate) fn load<T>(
     name: &Name,
     context: BuildContext<'_>,
     violations: &mut Violations,
-    compile: impl FnOnce(&Files, &FileSet) -> Result<T, Vec<String>>,
+    compile: impl FnOnce(&Texts, &PolicyFiles) -> Result<T, Vec<String>>,
 ) -> Option<T> {
-    let set = &context.config?.schemas.get(name)?.spec;
-    let files = match unpack(set) {
+    let config = context.config?;
+    let schema = &config.schemas.get(name)?.spec;
+    let files = match config.read_texts(name, schema) {
         Ok(files) => files,
         Err(problem) => {
-            violations.add("schema", format!("{name} {problem}"));
+            violations.add("schema", format!("{name}: {problem}"));
             return None;
         }
     };
 
-    match compile(&files, set) {
+    match compile(&files, schema) {
         Ok(compiled) => Some(compiled),
         Err(problems) => {
             for problem in problems {
@@ -47,16 +43,18 @@ pub(crate) fn check(
     name: &Name,
     config: &Config,
     violations: &mut Violations,
-    compile: impl FnOnce(&Files) -> Result<Vec<String>, Vec<String>>,
+    compile: impl FnOnce(&Texts) -> Result<Vec<String>, Vec<String>>,
 ) {
     if kind != Kind::Schema {
         return;
     }
-    let Some(set) = config.schemas.get(name) else {
+    let Some(schema) = config.schemas.get(name) else {
         return;
     };
-    // The gateway reports a damaged set.
-    let Ok(files) = unpack(&set.spec) else { return };
+    // The gateway reports files that can't be read.
+    let Ok(files) = config.read_texts(name, &schema.spec) else {
+        return;
+    };
 
     let path = format!("schemas.{name}");
     match compile(&files) {
@@ -65,7 +63,7 @@ pub(crate) fn check(
                 violations.add(path.clone(), problem);
             }
         }
-        Ok(unsupported) if unsupported.is_empty() || set.spec.skip_unsupported => {}
+        Ok(unsupported) if unsupported.is_empty() || schema.spec.skip_unsupported => {}
         Ok(unsupported) => {
             for problem in unsupported {
                 violations.add(format!("{path}.operations"), problem);

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use base::accept;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use model::{Code, Config, Kind, Name, policy::Reference};
+use model::{Code, Config, Kind, Name, files::Texts, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType,
-    Reason, Refusal, Review, Stage, Upload, Verdict, Violations,
+    BuildContext, BuildResult, Content, Declaration, Exchange, Mismatch, Operations, Policy,
+    PolicyType, Reason, Refusal, Review, Stage, Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
         decoding::BodyEncoding,
@@ -31,17 +31,13 @@ use self::{
     budget::Limits,
     reply::{Decompress, ToJson},
 };
-use crate::{
-    reasons,
-    refusals::undecodable,
-    schemas::{self, Files},
-};
+use crate::{reasons, refusals::undecodable, schemas};
 
 /// Offers a gRPC service as a JSON API, at the paths that its `google.api.http` options name.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The `.proto` files of the service, which `gwctl schema set` has stored. Common imports are
+    /// The name of a schema with the `.proto` files of the service. Common imports are
     /// built in.
     schema: Name,
     /// The path before the paths of the service, such as `/v1`.
@@ -184,7 +180,7 @@ impl PolicyType for Transcode {
 
 /// Returns the `.proto` files with their names. A folder may have other files too, such as
 /// `buf.yaml`.
-fn sources(files: &Files) -> Vec<(&str, &str)> {
+fn sources(files: &Texts) -> Vec<(&str, &str)> {
     let protos = files
         .iter()
         .filter(|(name, _)| name.to_ascii_lowercase().ends_with(".proto"));
@@ -250,6 +246,11 @@ impl Policy for Transcode {
 
     fn operations(&self) -> Option<&dyn Operations> {
         Some(self)
+    }
+
+    fn find_mismatch(&self, method: &Method, path: &str) -> Option<Mismatch> {
+        let is_known = self.may_be_grpc_call(method, path) || self.find_call(method, path).is_ok();
+        (!is_known).then_some(Mismatch::UnknownOperation)
     }
 }
 

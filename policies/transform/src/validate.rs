@@ -11,11 +11,11 @@ use std::{borrow::Cow, sync::Arc};
 use base::media_type;
 use bytes::Bytes;
 use contract::{CheckBudget, Contract, Operation, Options, VIOLATIONS_MAX};
-use http::{HeaderMap, HeaderName, StatusCode};
-use model::{Code, Config, Kind, Name, policy::Reference};
+use http::{HeaderMap, HeaderName, Method, StatusCode};
+use model::{Code, Config, Kind, Name, files::Texts, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType,
-    Purpose, Refusal, Review, Stage, Verdict, Violations, credential_source,
+    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Mismatch, Policy,
+    PolicyType, Purpose, Refusal, Review, Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
@@ -31,17 +31,13 @@ use self::{
     budget::{Budget, Overloaded},
     response::CheckResponse,
 };
-use crate::{
-    reasons,
-    refusals::undecodable,
-    schemas::{self, Files},
-};
+use crate::{reasons, refusals::undecodable, schemas};
 
 /// Refuses messages that the description of an API does not allow.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The description, which `gwctl schema set` has stored: an OpenAPI document, or a JSON Schema
+    /// The name of a schema: an OpenAPI document, or a JSON Schema
     /// for all bodies.
     schema: Name,
     /// The path before the paths of the description, such as `/v1`. The default is the path in
@@ -140,7 +136,7 @@ impl PolicyType for Validate {
 }
 
 /// Compiles an API description, which must consist of exactly one file.
-fn compile_files(files: &Files, options: &Options, purpose: Purpose) -> Result<Contract, String> {
+fn compile_files(files: &Texts, options: &Options, purpose: Purpose) -> Result<Contract, String> {
     let [document] = files.values().collect::<Vec<_>>()[..] else {
         return Err(format!(
             "has {} files: store one OpenAPI document or JSON Schema",
@@ -193,6 +189,15 @@ impl Policy for Validate {
             parses_request_body: true,
             field_names: FieldNames::AnySpelling,
             ..Declaration::complete()
+        }
+    }
+
+    fn find_mismatch(&self, method: &Method, path: &str) -> Option<Mismatch> {
+        match self.contract.find(method.as_str(), path) {
+            Some(operation) if !operation.is_left_out() => {
+                operation.refuses_path().then_some(Mismatch::PathParameter)
+            }
+            _ => Some(Mismatch::UnknownOperation),
         }
     }
 }

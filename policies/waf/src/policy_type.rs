@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Config, Kind, Name, policy::Reference};
+use model::{Config, Kind, Name, files::ReadError, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Review, Shadow, Stage,
     StartContext, StateMap, Violations,
@@ -47,11 +47,11 @@ impl PolicyType for Waf {
         let engine = match &spec.rules {
             None => Engine::BuiltIn,
             Some(rules) => {
-                let set = context
-                    .config
-                    .and_then(|config| config.rule_sets.get(rules));
                 // A missing rule set is reported elsewhere.
-                let Some(set) = set else {
+                let Some(config) = context.config else {
+                    return Err(Vec::new());
+                };
+                let Some(set) = config.rule_sets.get(rules) else {
                     return Err(Vec::new());
                 };
 
@@ -59,7 +59,7 @@ impl PolicyType for Waf {
                     paranoia: spec.paranoia.unwrap_or(DEFAULT_PARANOIA),
                     has_responses: spec.responses,
                 };
-                match programs::get_or_compile(&set.spec, options) {
+                match programs::get_or_compile(config, rules, &set.spec, options) {
                     Ok(program) => Engine::Rules(program),
                     Err(errors) => {
                         for error in errors {
@@ -87,13 +87,21 @@ impl PolicyType for Waf {
     }
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
-        if kind == Kind::RuleSet
-            && let Some(set) = config.rule_sets.get(name)
-            && let Err(errors) = programs::check(&set.spec)
-        {
-            for error in errors {
-                violations.add(format!("rule_sets.{name}"), error);
-            }
+        if kind != Kind::RuleSet {
+            return;
+        }
+        let Some(set) = config.rule_sets.get(name) else {
+            return;
+        };
+
+        let errors = match config.read_texts(name, &set.spec) {
+            Ok(texts) => programs::check(texts).err().unwrap_or_default(),
+            // The model reports a missing or unknown digest.
+            Err(ReadError::Unknown) => Vec::new(),
+            Err(error) => vec![error.to_string()],
+        };
+        for error in errors {
+            violations.add(format!("rule_sets.{name}"), error);
         }
     }
 

@@ -5,9 +5,8 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use model::FileSet;
+use model::{Config, Name, PolicyFiles, files::Texts};
 use parking_lot::Mutex;
-use policy::support::unpack;
 use waf_engine::rules::{Files, Phase, Program, RuleError, RuleSet, Scratch, Settings};
 
 /// The highest paranoia level, which enables all rules.
@@ -25,7 +24,8 @@ pub(super) struct RuleSetOptions {
 
 /// A cached program, which a policy may still be using.
 struct CachedProgram {
-    set: Arc<FileSet>,
+    /// Names the rules by their digest, or has them in the packed form.
+    set: Arc<PolicyFiles>,
     options: RuleSetOptions,
     program: Weak<Program>,
 }
@@ -35,7 +35,9 @@ static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
 pub(super) fn get_or_compile(
-    set: &Arc<FileSet>,
+    config: &Config,
+    name: &Name,
+    set: &Arc<PolicyFiles>,
     options: RuleSetOptions,
 ) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
@@ -43,12 +45,15 @@ pub(super) fn get_or_compile(
     programs.retain(|cached| cached.program.strong_count() > 0);
     let mut matching = programs
         .iter()
-        .filter(|cached| cached.options == options && cached.set.packed == set.packed);
+        .filter(|cached| cached.options == options && cached.set == *set);
     if let Some(program) = matching.find_map(|cached| cached.program.upgrade()) {
         return Ok(program);
     }
 
-    let program = Arc::new(compile(&parse(set)?, options)?);
+    let texts = config
+        .read_texts(name, set)
+        .map_err(|error| vec![error.to_string()])?;
+    let program = Arc::new(compile(&parse(texts)?, options)?);
     programs.push(CachedProgram {
         set: set.clone(),
         options,
@@ -58,12 +63,12 @@ pub(super) fn get_or_compile(
 }
 
 /// Compiles all rules of a set, and returns its error messages.
-pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
+pub(super) fn check(texts: Texts) -> Result<(), Vec<String>> {
     let options = RuleSetOptions {
         paranoia: PARANOIA_MAX,
         has_responses: true,
     };
-    let rules = parse(set)?;
+    let rules = parse(texts)?;
     if !rules.has_rules() {
         let message = "the files have no rule, so all attacks would pass: add a SecRule";
         return Err(vec![message.to_owned()]);
@@ -72,10 +77,9 @@ pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-fn parse(set: &FileSet) -> Result<RuleSet, Vec<String>> {
-    let unpacked = unpack(set).map_err(|error| vec![error.to_string()])?;
+fn parse(texts: Texts) -> Result<RuleSet, Vec<String>> {
     let mut files = Files::default();
-    for (name, text) in unpacked {
+    for (name, text) in texts {
         files.insert(name, text);
     }
     RuleSet::parse(&files).map_err(|errors| format_errors(&errors))
@@ -133,4 +137,36 @@ pub(super) fn with_scratch<T>(
         scratches.push((owner, scratch));
         output
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use model::files::Holder;
+
+    use super::*;
+
+    #[test]
+    fn a_program_is_read_and_cached_by_its_digest() {
+        let mut config = Config::default();
+        let mut compile_rule = |rule: &str| {
+            let files = [("a.conf", rule.as_bytes())];
+            let digest = config.contents.assume_files(&Holder(None), files).unwrap();
+            let set = Arc::new(PolicyFiles {
+                digest: Some(digest),
+                ..PolicyFiles::default()
+            });
+            let options = RuleSetOptions {
+                paranoia: 1,
+                has_responses: false,
+            };
+            get_or_compile(&config, &Name::new("own").unwrap(), &set, options)
+        };
+
+        let first = compile_rule("SecRule ARGS a id:1").unwrap();
+        let same = compile_rule("SecRule ARGS a id:1").unwrap();
+        let other = compile_rule("SecRule ARGS b id:1").unwrap();
+        assert!(Arc::ptr_eq(&first, &same));
+        assert!(!Arc::ptr_eq(&first, &other));
+        assert!(compile_rule("SecRule ARGS a").is_err());
+    }
 }

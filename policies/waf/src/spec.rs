@@ -18,7 +18,7 @@ const REGEX_STEPS_MAX: usize = 16;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The rules, which `gwctl rule-set set` has stored, such as the OWASP Core Rule Set. The
+    /// The name of a rule set, such as the OWASP Core Rule Set. The
     /// default is built-in rules for SQL injection and cross-site scripting.
     pub(super) rules: Option<Name>,
     /// The highest level of the rules that are used. Higher levels find more, also in harmless

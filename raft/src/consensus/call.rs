@@ -12,6 +12,7 @@ use model::{
     cluster::{ClusterChange, ClusterOutcome, Presence},
     event::Action,
     feature::FeatureLevel,
+    files::{ContentsChange, Holder},
     usage::QuotaUsage,
 };
 use openraft::LinearizerOption;
@@ -226,6 +227,42 @@ impl Consensus {
         self.call_leader(timeout, attempt).await.map(drop)
     }
 
+    /// Changes the files of an owner, and waits until this node has applied that. Works on any
+    /// node. Repeating a change does no harm.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the change does not fit the files. Also fails if a member is too old,
+    /// or if no majority answers in time.
+    pub async fn change_contents(
+        &self,
+        holder: &Holder,
+        change: &ContentsChange,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let request = &contents_request(holder.clone(), change.clone());
+        let attempt = |leader: Option<NodeId>, time_left| async move {
+            let Some(leader) = leader else {
+                return self
+                    .proposer()
+                    .request(request.clone(), Conditions::default(), time_left)
+                    .await;
+            };
+            self.check_feature_level_for(leader, |admission| {
+                admission.feature_level(&request.command)
+            })?;
+            let client = self.forward_to(leader, time_left)?;
+            self.unless_replaced(leader, client.change_contents(holder, change))
+                .await
+        };
+
+        let response = Box::pin(self.call_leader(timeout, attempt)).await?;
+        if let Response::Cluster(ClusterOutcome::Refused { code, reason }) = response {
+            return Err(Error::Refused { code, reason });
+        }
+        // This also keeps an upload from outrunning the node through which it goes.
+        self.read_barrier(timeout).await
+    }
+
     /// Checks the level of a command before it is forwarded to a leader that may be older. That
     /// leader would not recognize a new feature, and could accept the command at too low a level.
     fn check_feature_level_for(
@@ -339,6 +376,11 @@ impl Consensus {
 /// Returns the request that commits a report of quota usage.
 pub(crate) fn usage_request(report: Vec<QuotaUsage>) -> Request {
     Request::new("usage", Command::Usage(report))
+}
+
+/// Returns the request that commits a change of files.
+pub(crate) fn contents_request(holder: Holder, change: ContentsChange) -> Request {
+    Request::new("files", Command::Contents(holder, change))
 }
 
 /// Returns a random number for unique ids, not for secrets: it is SipHash output with random keys.

@@ -4,7 +4,7 @@
 //! By default, a snapshot is due after 10,000 entries or 32 MiB of entries. The threshold in bytes
 //! is at least half of the last snapshot (Ongaro, "Consensus: Bridging Theory and Practice",
 //! section 5.1.2). A snapshot is also due when the state has lost half of its size, and at least 32
-//! MiB. At most 1,000 entries and 16 MiB remain before the snapshot.
+//! MiB, and when files were dropped. At most 1,000 entries and 16 MiB remain before the snapshot.
 //!
 //! openraft reads all entries that are committed together into memory before it applies them. So a
 //! follower that catches up can hold about as much as the leader's log.
@@ -149,7 +149,10 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             state,
             state_peak,
         };
-        if sizes.is_snapshot_due(&inner.settings) {
+        let chunks = inner.state_machine.chunks();
+        let frees_files = sizes.new_entries > 0
+            && chunks.has_dropped_after(newest_snapshot.map_or(0, |id| id.index));
+        if sizes.is_snapshot_due(&inner.settings) || frees_files {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
             // After a timeout, the next round repeats the request.

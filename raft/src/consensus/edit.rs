@@ -187,13 +187,18 @@ impl Edit {
         matches!(request, Some("POST /v1/revert" | "POST /v1/rollback"))
     }
 
-    /// True if the cluster only erases the misplaced private keys of a stored object.
-    fn is_erasure(&self, config: &Config) -> bool {
+    /// True if the cluster only stores an object in another way, which changes nothing that is
+    /// served: without its misplaced private keys, or with its files by their digest.
+    fn is_migration(&self, config: &Config) -> bool {
         let [op] = &self.ops[..] else {
             return false;
         };
         let role = self.action.as_ref().and_then(|action| action.role);
-        role.is_none() && erasure::for_object(config, op.kind(), op.name()).as_ref() == Some(op)
+        if role.is_some() {
+            return false;
+        }
+        let erased = erasure::for_object(config, op.kind(), op.name());
+        erased.as_ref() == Some(op) || config.only_unpacks(op)
     }
 
     /// Judges the valid edit. See [`Admission::gate`].
@@ -205,7 +210,8 @@ impl Edit {
     ) -> Result<(), Error> {
         // The revert of the open change restores what was served a moment ago. Without an action,
         // the cluster renews a certificate or a key, and nobody could confirm that.
-        if self.reverts_unconfirmed.is_some() || self.action.is_none() || self.is_erasure(before) {
+        if self.reverts_unconfirmed.is_some() || self.action.is_none() || self.is_migration(before)
+        {
             return Ok(());
         }
         admission
@@ -222,8 +228,8 @@ impl Edit {
     ) -> Result<Config, Vec<Violation>> {
         // This restores the objects that were served before, even if the checks have become
         // stricter since they were stored. No edit in the meantime can have made the revert
-        // invalid. An erasure changes nothing that is served.
-        if self.reverts_unconfirmed.is_some() || self.is_erasure(config) {
+        // invalid.
+        if self.reverts_unconfirmed.is_some() || self.is_migration(config) {
             return Ok(config.with_ops(&change.ops));
         }
 

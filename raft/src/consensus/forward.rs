@@ -13,7 +13,12 @@ use cluster_proto::{
     forward::{forward_client::ForwardClient, forward_reply::Result as Answer},
     raft::UploadKind,
 };
-use model::{Code, NodeId, Revision, Violation, gate::Losses, usage::QuotaUsage};
+use model::{
+    Code, NodeId, Revision, Violation,
+    files::{ContentsChange, Holder},
+    gate::Losses,
+    usage::QuotaUsage,
+};
 use prost::Message;
 use tonic::Status;
 
@@ -28,7 +33,10 @@ use crate::{
             while_progressing,
         },
     },
-    state::types::{Command, Request, Response, usage_report},
+    state::{
+        contents,
+        types::{Command, Request, Response, usage_report},
+    },
 };
 
 /// Why a call to the leader failed.
@@ -256,6 +264,22 @@ impl LeaderClient {
             timeout_ms: millis(self.timeout),
         };
         let answer = await_answer(self.timeout, self.client.report_usage(request)).await?;
+        read_response(answer)
+    }
+
+    /// Asks the leader to commit a change of files.
+    pub(super) async fn change_contents(
+        mut self,
+        holder: &Holder,
+        change: &ContentsChange,
+    ) -> Result<Response, ForwardError> {
+        let data = Bytes::from(contents::message(holder, change).encode_to_vec());
+        let request = proto::ChangeContentsRequest {
+            upload: Some(Box::pin(self.upload(data)).await?),
+            header: self.header,
+            timeout_ms: millis(self.timeout),
+        };
+        let answer = await_answer(self.timeout, self.client.change_contents(request)).await?;
         read_response(answer)
     }
 

@@ -12,13 +12,17 @@ use tonic::{Request, Response, Status};
 use crate::{
     consensus::{
         USAGE_ITEMS_MAX,
+        call::contents_request,
         forward::{self, ForwardError},
         membership,
         proposer::Conditions,
         service::{Reply, Service, convert_error},
         usage_request,
     },
-    state::types::{self, Command, read_usage_report},
+    state::{
+        contents,
+        types::{self, Command, read_usage_report},
+    },
 };
 
 /// Maximum timeout that a call may request.
@@ -126,6 +130,31 @@ impl Forward for Service {
         }
 
         let request = usage_request(report);
+        let conditions = Conditions::forwarded_by(caller);
+        let timeout = capped_timeout(message.timeout_ms);
+        let proposer = self.consensus.proposer();
+        let response = proposer.request(request, conditions, timeout).await;
+        Ok(encode_outcome(response))
+    }
+
+    async fn change_contents(
+        &self,
+        request: Request<proto::ChangeContentsRequest>,
+    ) -> Reply<proto::ForwardReply> {
+        let (caller, message) = self.authenticate(request, |message| message.header.take())?;
+        let upload = message.upload.unwrap_or_default();
+        let (uploaded, _memory_permit) = match self.decode_upload(caller, &upload).await {
+            Ok(decoded) => decoded,
+            // The caller uploads the change again.
+            Err(status) if status.code() == tonic::Code::NotFound => {
+                return Ok(encode_reply(Err(ForwardError::NotReady)));
+            }
+            Err(status) => return Err(status),
+        };
+        self.consensus.inner.inbox.remove(caller, &upload.key);
+        let (holder, change) = contents::read(&uploaded).map_err(convert_error)?;
+
+        let request = contents_request(holder, change);
         let conditions = Conditions::forwarded_by(caller);
         let timeout = capped_timeout(message.timeout_ms);
         let proposer = self.consensus.proposer();

@@ -22,6 +22,7 @@ use tonic::{Response, Status};
 
 use crate::{
     consensus::{
+        chunk_transfer,
         compaction::Cutoff,
         outgoing,
         stopped::{ProbeTimes, ReplicationGate},
@@ -35,7 +36,10 @@ use crate::{
         types::{LogId, PeerNode, Types, Vote},
         wire,
     },
-    storage::snapshot::SnapshotFile,
+    storage::{
+        chunks::ChunkStore,
+        snapshot::{SnapshotFile, Snapshots},
+    },
 };
 
 /// The timeout of heartbeats, votes and leadership transfers. It covers a new connection and a call
@@ -55,6 +59,8 @@ pub(super) struct Network {
     pub(super) cutoff: Cutoff,
     pub(super) cluster: watch::Receiver<Arc<Cluster>>,
     pub(super) probe_times: ProbeTimes,
+    pub(super) chunks: Arc<ChunkStore>,
+    pub(super) snapshots: Snapshots,
 }
 
 /// Sends messages to one member.
@@ -62,6 +68,8 @@ pub(crate) struct Link {
     peers: Peers,
     cutoff: Cutoff,
     gate: ReplicationGate,
+    chunks: Arc<ChunkStore>,
+    snapshots: Snapshots,
     to: NodeId,
     address: String,
 }
@@ -74,6 +82,8 @@ impl RaftNetworkFactory<Types> for Network {
             peers: self.peers.clone(),
             cutoff: self.cutoff.clone(),
             gate: ReplicationGate::new(self.cluster.clone(), &self.probe_times),
+            chunks: self.chunks.clone(),
+            snapshots: self.snapshots.clone(),
             to: NodeId(target),
             address: node.address.clone(),
         }
@@ -139,7 +149,13 @@ impl Link {
     ) -> Result<proto::SnapshotReply, RpcError> {
         self.gate.wait(self.to).await.map_err(unreachable_error)?;
         let uploader = self.uploader(&vote)?;
-        let status = match outgoing::send_snapshot(uploader, vote, snapshot).await {
+        let last_index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        let sending = async {
+            let stored = (&self.chunks, &self.snapshots);
+            chunk_transfer::send(&uploader, &vote, stored, last_index).await?;
+            outgoing::send_snapshot(uploader, vote, snapshot).await
+        };
+        let status = match Box::pin(sending).await {
             Ok(reply) => return Ok(reply),
             Err(status) => status,
         };

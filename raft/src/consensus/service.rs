@@ -20,11 +20,12 @@ use tonic::{Extensions, Request, Response, Status};
 
 use crate::{
     consensus::{
-        Consensus,
+        Consensus, chunk_transfer,
         incoming::{Incoming, Received},
         message_validation,
     },
     peer::{authorize::PeerId, budget::Budgets, directory::PeerConnection, peers::Identity},
+    runtime::blocking,
     state::{
         types::{Types, Vote},
         wire,
@@ -324,6 +325,33 @@ impl RaftService for Service {
             vote: Some(wire::vote_message(&reply.vote)),
             received: None,
         }))
+    }
+
+    async fn send_chunks(
+        &self,
+        request: Request<proto::ChunksRequest>,
+    ) -> Reply<proto::ChunksReply> {
+        let (from, message) = self.authenticate(request, |message| message.header.take())?;
+        let vote = self.read_vote(message.vote, from)?;
+        let is_current = vote >= self.raft().metrics().borrow_watched().vote;
+        if !vote.committed || !is_current {
+            return Err(Status::permission_denied("only the leader may send chunks"));
+        }
+
+        let inner = &self.consensus.inner;
+        let (batch, _memory_permit) = match &message.upload {
+            Some(upload) => {
+                let decoded = self.decode_upload(from, upload).await?;
+                inner.inbox.remove(from, &upload.key);
+                decoded
+            }
+            None => (proto::ChunkBatch::default(), None),
+        };
+        let store = inner.state_machine.chunks().clone();
+        let snapshots = inner.snapshots.clone();
+        let receiving = move || chunk_transfer::receive((&store, &snapshots), message, &batch);
+        let missing = blocking::run(receiving).await.map_err(stopped)??;
+        Ok(Response::new(proto::ChunksReply { missing }))
     }
 
     async fn begin_upload(

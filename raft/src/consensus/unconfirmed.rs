@@ -145,8 +145,8 @@ fn survives_revert(
                 block::is_blocked(config, &consumer) && !before.consumers.contains_key(&consumer);
             is_untouched(&consumer) && !may_be_deleted
         }
-        // Only the kinds in documents have a history, so an open change contains no others.
-        _ => !op.kind().is_in_documents(),
+        // An open change contains only objects that have a history.
+        _ => !config.keeps_history_of(op),
     }
 }
 

@@ -10,7 +10,7 @@ use model::{Config, Kind, Name, Revision, config::StoredObject};
 use prost::Message;
 
 use super::{
-    APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
+    APPLIED, CLUSTER, FILES, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
     cluster::{cluster_parts, insert_cluster_part, lease_part, login_part, secrets},
     json, key, kind_from_byte, object_key, part_key, read_json,
 };
@@ -154,6 +154,10 @@ impl State {
                 self.usage.insert(used.into());
             }
             PURGE => self.purges.insert(key_as_number()?, read_json(payload)?),
+            FILES => {
+                let loaded = self.config.contents.load(read_json(rest)?, payload);
+                loaded.map_err(BadRecord::payload)?;
+            }
             HISTORY => self.history.load(rest, payload)?,
             _ => {
                 return Err(BadRecord::payload(
@@ -211,6 +215,11 @@ impl State {
             }
         }
 
+        let contents = &self.config.contents;
+        for record in contents.record_keys() {
+            let payload = contents.record(&record).unwrap_or_default();
+            emit(FILES, &json(&record), &payload)?;
+        }
         for (index, outcome) in self.outcomes.iter() {
             let payload = OutcomeRecord::from(outcome).encode_to_vec();
             emit(OUTCOME, &index.to_be_bytes(), &payload)?;

@@ -53,6 +53,7 @@ use model::{
     api::Verb,
     config::StoredObject,
     event::{Action, Event, OBJECTS_MAX, Subject},
+    files::FILES_LEVEL,
     pem_fields,
 };
 use serde::{Deserialize, Serialize};
@@ -115,6 +116,10 @@ struct Head {
     /// The newest dropped change of each team.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     teams_since: BTreeMap<Name, Revision>,
+    /// The newest revision that has changed a schema or a rule set in the packed form, as their
+    /// migration does. Their earlier versions are not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    packed_until: Option<Revision>,
 }
 
 /// Returns the smallest key that an old version of `revision` can have, as the bound of a range.
@@ -280,6 +285,15 @@ impl History {
         let objects_total = changed.len();
         // The event lists objects of all kinds, but only some kinds keep their old versions.
         changed.retain(|(kind, _), _| kind.is_in_documents());
+        for op in ops.iter().filter(|op| op.kind().has_texts()) {
+            if !before.keeps_history_of(op)
+                && changed.remove(&op.target()).is_some()
+                && applied.level >= FILES_LEVEL
+            {
+                self.head.packed_until = Some(revision);
+                touched.push(HistoryKey::Head);
+            }
+        }
 
         // Skip internal changes, such as the deletion of expired keys.
         if applied.action.is_none() && changed.is_empty() {

@@ -117,6 +117,9 @@ pub(crate) fn fingerprint(command: &Command) -> u32 {
             crc32fast::hash(&cluster_proto::convert::cluster_change_bytes(change))
         }
         Command::Usage(report) => crc32fast::hash(&usage_report(report).encode_to_vec()),
+        Command::Contents(holder, change) => {
+            crc32fast::hash(&super::contents::message(holder, change).encode_to_vec())
+        }
     }
 }
 

@@ -5,10 +5,16 @@ use std::fmt;
 pub use cluster_proto::convert::Response;
 use cluster_proto::{command, convert};
 use model::{
-    Change, NodeId, Revision, cluster::ClusterChange, event::Action, feature::FeatureLevel,
-    rollout::Guard, usage::QuotaUsage,
+    Change, NodeId, Revision,
+    cluster::ClusterChange,
+    event::Action,
+    feature::FeatureLevel,
+    files::{ContentsChange, Holder},
+    rollout::Guard,
+    usage::QuotaUsage,
 };
 
+use super::contents;
 use crate::runtime::now;
 
 /// The types that this crate uses with openraft: standard Raft, with one leader per term.
@@ -141,6 +147,8 @@ pub enum Command {
     Cluster(ClusterChange),
     /// Add the quota usage that a node reports.
     Usage(Vec<QuotaUsage>),
+    /// Change the files that an owner's objects can name.
+    Contents(Holder, ContentsChange),
 }
 
 impl Command {
@@ -168,6 +176,7 @@ impl fmt::Display for Request {
             }
             Command::Cluster(_) => f.write_str("a change to the cluster"),
             Command::Usage(report) => write!(f, "the usage of {} quotas", report.len()),
+            Command::Contents(holder, _) => write!(f, "a change to the files of {holder}"),
         }
     }
 }
@@ -190,6 +199,9 @@ impl From<&Request> for command::Request {
                 Command::Change(change) => Wire::Change(change.into()),
                 Command::Cluster(change) => Wire::Cluster(convert::cluster_change_bytes(change)),
                 Command::Usage(report) => Wire::Usage(usage_report(report)),
+                Command::Contents(holder, change) => {
+                    Wire::Contents(contents::message(holder, change))
+                }
             }),
         }
     }
@@ -227,6 +239,10 @@ fn read_command(message: Option<command::request::Command>) -> Result<Command, c
         Some(Wire::Change(change)) => Ok(Command::Change(change.try_into()?)),
         Some(Wire::Cluster(json)) => Ok(Command::Cluster(convert::parse_cluster_change(&json)?)),
         Some(Wire::Usage(report)) => Ok(Command::Usage(read_usage_report(report))),
+        Some(Wire::Contents(message)) => {
+            let (holder, change) = contents::read(&message)?;
+            Ok(Command::Contents(holder, change))
+        }
         None => Err(convert::Error::Missing("a log entry's command")),
     }
 }

@@ -6,24 +6,30 @@ use journal::OpenFile;
 use model::{
     Config, PolicyCatalog, Revision,
     cluster::Cluster,
+    files::{Chunk, Digest, Holder, ReadError},
     secrets::{self, StoredSecrets},
 };
 
 use crate::{
     Error,
     state::State,
-    storage::snapshot::{SnapshotFile, Snapshots},
+    storage::{
+        backup_files::FilesSection,
+        chunks::ChunkPin,
+        snapshot::{SnapshotFile, Snapshots},
+    },
 };
 
 /// How many secrets of each kind a backup and a restore name.
 pub(super) const NAMES_MAX: usize = 10;
 
-/// A backup, in a temporary file that is deleted when this is dropped.
+/// A backup. Its state is in a temporary file that is deleted when this is dropped.
 pub struct Backup {
     /// The revision of the config in the backup.
     pub revision: Revision,
-    /// The size of the backup.
-    pub bytes: u64,
+    /// The size of the state.
+    state_bytes: u64,
+    files: FilesSection,
     config: Config,
     cluster: Arc<Cluster>,
     file: Arc<dyn OpenFile>,
@@ -33,20 +39,47 @@ pub struct Backup {
 
 impl Backup {
     /// Writes a backup of `state` next to the snapshots. Blocks the thread.
-    pub(crate) fn write(state: &State, snapshots: &Snapshots) -> Result<Self, Error> {
-        let snapshot = snapshots.write_temporary(state)?;
+    pub(crate) fn write(
+        mut state: State,
+        snapshots: &Snapshots,
+        pin: ChunkPin,
+    ) -> Result<Self, Error> {
+        state.config.contents = state.config.contents.without_uploads();
+        let files = FilesSection::new(&state.config, pin)
+            .map_err(|error| Error::io("the config's files", &io::Error::other(error)))?;
+        let snapshot = snapshots.write_temporary(&state)?;
         let io_error = |error: io::Error| Error::io(snapshot.path(), &error);
         let file = snapshot.open().map_err(io_error)?;
-        let bytes = file.length().map_err(io_error)?;
+        let state_bytes = file.length().map_err(io_error)?;
 
         Ok(Self {
             revision: state.config.revision,
-            bytes,
+            state_bytes,
+            files,
             config: state.config.clone(),
             cluster: state.cluster.clone(),
             file,
             _snapshot: snapshot,
         })
+    }
+
+    /// Returns the size of the backup.
+    pub fn bytes(&self) -> u64 {
+        self.state_bytes + self.files.bytes()
+    }
+
+    /// Leaves the chunks of the config's files out if they are large, and returns them. The caller
+    /// must put them into the folder with this name beside the backup.
+    pub fn move_files_aside(&mut self, folder: &str) -> Vec<(Holder, Digest)> {
+        self.files.move_aside(folder)
+    }
+
+    /// Reads a chunk of the config's files.
+    ///
+    /// # Errors
+    /// It is damaged on this node.
+    pub fn read_chunk(&self, holder: &Holder, digest: Digest) -> Result<Chunk, ReadError> {
+        self.files.read_chunk(holder, digest)
     }
 
     /// Lists the secrets in the backup, with the first 10 names of each kind.
@@ -59,6 +92,9 @@ impl Backup {
     /// # Errors
     /// The error of the operating system if the file can't be read.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(bytes, offset)
+        match offset.checked_sub(self.state_bytes) {
+            Some(offset) => self.files.read_at(bytes, offset),
+            None => self.file.read_at(bytes, offset),
+        }
     }
 }

@@ -22,10 +22,11 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use journal::DataDir;
+use journal::{DataDir, SystemFiles};
 use model::{
     NodeId, PolicyCatalog, Revision,
     cluster::{Cluster, ClusterMember, GossipKey},
+    files::{Chunk, Holder, Inventory, ReadError},
     rotation,
     secrets::{self, StoredSecrets},
 };
@@ -40,9 +41,15 @@ use crate::{
     },
     storage::{
         LOG_DIR, SNAPSHOTS_DIR, Storage,
+        backup_files::{self, BackupChunk},
+        chunks::ChunkStore,
         snapshot::{self, Snapshots},
     },
 };
+
+fn chunk_store(data: &DataDir) -> Arc<ChunkStore> {
+    ChunkStore::new(Arc::new(SystemFiles), data.cipher().cloned(), data.path())
+}
 
 /// The state of an old cluster, read from a backup or a data directory.
 pub struct RestoreSource {
@@ -53,12 +60,73 @@ pub struct RestoreSource {
 }
 
 impl RestoreSource {
-    /// Reads and verifies the backup `input`. `file` is for error messages.
+    /// Reads and verifies the state in the backup `input`, which should be buffered. Continue with
+    /// [`Self::read_files`]. `file` is for error messages.
     ///
     /// # Errors
     /// [`Error::Storage`] if the backup can't be read, is damaged, or is not a backup.
     pub fn from_backup(file: &Path, input: impl Read) -> Result<Self, Error> {
         Self::new(file, snapshot::read_backup(file, input)?)
+    }
+
+    /// Reads and verifies the rest of the backup, and calls `on_chunk` for each chunk of the
+    /// config's files.
+    ///
+    /// # Errors
+    /// The error of `on_chunk`, or [`Error::Storage`] if the backup is damaged.
+    pub fn read_files<E: From<Error>>(
+        &self,
+        file: &Path,
+        mut input: impl Read,
+        on_chunk: impl FnMut(&Holder, BackupChunk<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if !self.has_files() {
+            return Ok(());
+        }
+        backup_files::read(file, &mut input, on_chunk)
+    }
+
+    /// True if the cluster stores files by their digests.
+    pub fn has_files(&self) -> bool {
+        !self.state.config.contents.holders().is_empty()
+    }
+
+    /// Returns a function that writes a chunk to the data directory of the new cluster.
+    pub fn chunk_writer(data: &DataDir) -> impl Fn(&Holder, &Chunk) -> Result<(), Error> + use<> {
+        let store = chunk_store(data);
+        move |holder, chunk| store.put(holder, chunk, 0)
+    }
+
+    /// Deletes the chunks that a failed restore has written, unless the directory has a log.
+    pub fn discard_chunks(data: &DataDir) {
+        if !data.path().join(LOG_DIR).exists() {
+            // A restore refuses a directory in which files are left.
+            let _ = chunk_store(data).discard();
+        }
+    }
+
+    /// Copies the chunks from the data directory that this was read from. Returns the errors of
+    /// those that can't be read.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if `data` can't be written.
+    pub fn copy_files(&self, data: &DataDir) -> Result<Vec<ReadError>, Error> {
+        let contents = self.state.config.contents.without_uploads();
+        let write = Self::chunk_writer(data);
+        let mut unreadable = Vec::new();
+        for holder in contents.holders() {
+            let mut inventory = Inventory::new(&contents, &holder);
+            for (digest, _) in contents.versions_of(&holder) {
+                unreadable.extend(inventory.add_version(digest).err());
+            }
+            for (digest, _) in inventory.chunks() {
+                match contents.read_chunk(&holder, digest) {
+                    Ok(chunk) => write(&holder, &chunk)?,
+                    Err(error) => unreadable.push(error),
+                }
+            }
+        }
+        Ok(unreadable)
     }
 
     /// Reads the data directory of a member, which must not be running. It is not changed.
@@ -217,6 +285,8 @@ impl RestoreSource {
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
 
+        state.config.contents = state.config.contents.without_uploads();
+        chunk_store(data).sync_for(&state)?;
         Snapshots::open(data.files(), data.path().join(SNAPSHOTS_DIR))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;

@@ -34,12 +34,13 @@ use crate::{
 
 const MAGIC: &[u8; 8] = b"PHXSNAP1";
 const TRAILER: &[u8] = b"end";
+const MISMATCH: &str = "the trailer does not match the rest of the file";
 /// The maximum size of a frame, in bytes. No record is larger than the message in which it arrived.
 const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
 /// The maximum frame size in a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
 /// higher limit, because only members send them. A backup is untrusted, and a frame can need many
 /// times its size in memory.
-const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;
+pub(super) const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The prefix of incomplete files.
 const TEMPORARY_PREFIX: &str = "incoming-";
 /// The file name of the newest snapshot.
@@ -97,12 +98,10 @@ impl SnapshotFile {
         on_record: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
     ) -> Result<State, Error> {
         let file = self.open().map_err(|error| Error::io(&self.path, &error))?;
-        read_all(
-            Sequential::new(file),
-            &self.path,
-            FRAME_BYTES_MAX,
-            on_record,
-        )
+        let mut input = BufReader::new(Sequential::new(file));
+        let state = read_all(&mut input, &self.path, FRAME_BYTES_MAX, on_record)?;
+        check_end(&self.path, &mut input)?;
+        Ok(state)
     }
 }
 
@@ -115,25 +114,37 @@ impl Drop for SnapshotFile {
     }
 }
 
-/// Reads and verifies a backup. `path` is for error messages.
-pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
-    read_all(input, path, BACKUP_FRAME_BYTES_MAX, State::load)
+/// Reads and verifies the state in a backup. If the state has files, `input` continues with their
+/// chunks. `path` is for error messages.
+pub(crate) fn read_backup(path: &Path, mut input: impl Read) -> Result<State, Error> {
+    let state = read_all(&mut input, path, BACKUP_FRAME_BYTES_MAX, State::load)?;
+    if state.config.contents.holders().is_empty() {
+        check_end(path, &mut input)?;
+    }
+    Ok(state)
+}
+
+/// Fails unless `input` is at its end.
+pub(super) fn check_end(path: &Path, input: &mut impl Read) -> Result<(), Error> {
+    if input.read(&mut [0; 1]).is_ok_and(|read| read == 0) {
+        return Ok(());
+    }
+    Err(Error::bad_record(
+        path,
+        "its last frame".to_owned(),
+        BadRecord::payload(MISMATCH),
+    ))
 }
 
 /// Like [`read_frames`], but an error names the file and the bad frame.
 fn read_all(
-    input: impl Read,
+    input: &mut impl Read,
     path: &Path,
     frame_bytes_max: usize,
     on_record: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
 ) -> Result<State, Error> {
     let mut frame_number = 0_u64;
-    let result = read_frames(
-        &mut BufReader::new(input),
-        &mut frame_number,
-        frame_bytes_max,
-        on_record,
-    );
+    let result = read_frames(input, &mut frame_number, frame_bytes_max, on_record);
     result.map_err(|error| Error::bad_record(path, format!("frame {frame_number}"), error))
 }
 
@@ -310,11 +321,8 @@ fn read_frames(
         let frame = read_frame(input, *frame_number, frame_bytes_max).map_err(read_error)?;
         // No key of the state begins with the first byte of the trailer.
         if let Some(count) = frame.strip_prefix(TRAILER) {
-            let is_complete = count == frame_number.to_le_bytes() && is_at_end(input);
-            if !is_complete {
-                return Err(BadRecord::payload(
-                    "the trailer does not match the rest of the file",
-                ));
+            if count != frame_number.to_le_bytes() {
+                return Err(BadRecord::payload(MISMATCH));
             }
             return Ok(state);
         }
@@ -330,11 +338,7 @@ fn read_frames(
     }
 }
 
-fn is_at_end(input: &mut impl Read) -> bool {
-    input.read(&mut [0; 1]).is_ok_and(|read| read == 0)
-}
-
-fn read_error(error: std::io::Error) -> BadRecord {
+pub(super) fn read_error(error: std::io::Error) -> BadRecord {
     if error.kind() == std::io::ErrorKind::UnexpectedEof {
         return journal::BadRecord::Short.into();
     }

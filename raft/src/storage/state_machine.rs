@@ -26,6 +26,7 @@ use crate::{
         waiting::PendingConfirmation,
     },
     storage::{
+        chunks::ChunkStore,
         snapshot::{SnapshotFile, Snapshots},
         store::writer::StoreWriter,
         sync::{MarkUpdate, SyncCounts, Syncer},
@@ -41,6 +42,7 @@ pub(crate) struct StateMachine {
     store: Arc<StoreWriter>,
     syncer: Syncer,
     snapshots: Snapshots,
+    chunks: Arc<ChunkStore>,
     state: Arc<Mutex<State>>,
     /// Held while a snapshot is built or installed. Otherwise a snapshot that was started before an
     /// install could replace the newer, installed one.
@@ -70,6 +72,7 @@ impl StateMachine {
         store: StoreWriter,
         syncer: Syncer,
         snapshots: Snapshots,
+        chunks: Arc<ChunkStore>,
         state: State,
     ) -> Self {
         let unconfirmed = state.history.unconfirmed();
@@ -78,6 +81,7 @@ impl StateMachine {
             store: Arc::new(store),
             syncer,
             snapshots,
+            chunks,
             snapshot_lock: Arc::default(),
             config: watch::Sender::new(Arc::new(state.config.clone())),
             past: watch::Sender::new(state.past()),
@@ -88,6 +92,10 @@ impl StateMachine {
             waiting: watch::Sender::new(waiting),
             state: Arc::new(Mutex::new(state)),
         }
+    }
+
+    pub(crate) fn chunks(&self) -> &Arc<ChunkStore> {
+        &self.chunks
     }
 
     pub(crate) fn config(&self) -> watch::Receiver<Arc<Config>> {
@@ -202,14 +210,28 @@ impl StateMachine {
     /// and uses the snapshot.
     async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
         // On a blocking thread, because a large snapshot takes a while.
-        let (state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
+        let chunks = self.chunks.clone();
+        let reading = move || {
+            let mut state = file.read()?;
+            // The leader has sent the chunks before the snapshot.
+            chunks.sync_for(&state)?;
+            state.config.contents.set_disk(chunks);
+            Ok::<_, Error>((state, file))
+        };
+        let (state, file) = blocking::run(reading).await??;
 
         let _snapshot_guard = self.snapshot_lock.lock().await;
         self.snapshots.adopt(file)?;
         self.publish(state.clone()).await?;
 
         let store = self.store.clone();
-        blocking::run(move || store.replace(&state)).await?
+        let chunks = self.chunks.clone();
+        blocking::run(move || {
+            chunks.mark_outdated(state.applied.map_or(0, |id| id.index));
+            chunks.sweep(&state, &state);
+            store.replace(&state)
+        })
+        .await?
     }
 }
 
@@ -227,6 +249,7 @@ fn apply_entries(
     mut state: State,
     entries: Vec<Entry>,
     store: &StoreWriter,
+    chunks: &ChunkStore,
 ) -> Result<AppliedBatch, Error> {
     let mut steps = Vec::new();
     let mut responses = Vec::with_capacity(entries.len());
@@ -235,7 +258,7 @@ fn apply_entries(
         if store.is_batch_full(&steps) {
             store.write(std::mem::take(&mut steps), &state)?;
         }
-        responses.push(state.apply(&entry, &mut steps));
+        responses.push(chunks.apply(&mut state, &entry, &mut steps)?);
     }
     Ok(AppliedBatch {
         state,
@@ -269,7 +292,14 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let state = self.state.lock().clone();
         let snapshots = self.snapshots.clone();
         let meta = snapshot_meta(&state);
-        let snapshot = blocking::run(move || snapshots.write(&state)).await??;
+        let machine = self.clone();
+        let writing = move || {
+            machine.chunks.sync_for(&state)?;
+            let snapshot = snapshots.write(&state)?;
+            machine.chunks.sweep(&state, &machine.state());
+            Ok::<_, Error>(snapshot)
+        };
+        let snapshot = blocking::run(writing).await??;
 
         // The size of the snapshot shows how much of the store is live data.
         let store = self.store.clone();
@@ -304,11 +334,12 @@ impl RaftStateMachine<Types> for StateMachine {
             // On a blocking thread, because a large change takes seconds.
             let state = self.state();
             let store = self.store.clone();
+            let chunks = self.chunks.clone();
             let AppliedBatch {
                 state,
                 responses,
                 steps,
-            } = blocking::run(move || apply_entries(state, batch, &store)).await??;
+            } = blocking::run(move || apply_entries(state, batch, &store, &chunks)).await??;
 
             self.publish(state.clone()).await?;
             for (responder, response) in responders.into_iter().zip(responses) {

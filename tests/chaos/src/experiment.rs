@@ -31,6 +31,7 @@ use crate::{
     metrics::{Metric, Metrics},
     nodes::Platform,
     quotas::{QuotaClients, QuotaRoutes},
+    releases::Releases,
     target::Targets,
     traffic::Traffic,
 };
@@ -75,6 +76,8 @@ pub struct Experiment {
     /// Clients of the admin API.
     pub recording: Recording,
     keys: Keys,
+    /// `None` if the cluster begins with the previous release.
+    releases: Option<Releases>,
     /// The Raft term when the fault begins.
     first_term: u64,
     /// The number of elections that the fault causes.
@@ -87,20 +90,23 @@ pub struct Experiment {
 }
 
 impl Experiment {
-    /// Forms a cluster of this release, starts all clients, and waits until writes succeed.
+    /// Forms a cluster, starts all clients, and waits until writes succeed. The nodes run
+    /// `build_before`, or else the release under test.
     ///
     /// # Errors
     /// Fails if `disks` is set and this machine can't mount simulated disks.
     pub fn start(
         platform: Platform,
-        build: String,
+        build_before: Option<String>,
         nodes: usize,
         disks: bool,
         seed: u64,
     ) -> io::Result<Self> {
         let disks = disks.then(|| Disks::mount(nodes)).transpose()?;
+        // A site raises the feature level, which ends the way back to the previous release.
+        let has_site = build_before.is_none();
         let nodes = platform.form_of(
-            build,
+            build_before.unwrap_or_else(|| platform.build()),
             nodes,
             disks.as_ref().map(Disks::paths).unwrap_or_default(),
             seed,
@@ -110,10 +116,14 @@ impl Experiment {
         route_to_breakable(nodes.admin(0), &targets);
         Keys::create_route(nodes.admin(0));
         let quota_routes = QuotaRoutes::create(nodes.admin(0), nodes.host());
+        if has_site {
+            Releases::create_site(nodes.admin(0));
+        }
 
         let recording = Recording::start(&nodes.members(), PREFIX, seed, &PACE);
         let began = Instant::now() - recording.elapsed();
         let keys = Keys::start(&nodes.members(), began, seed);
+        let releases = has_site.then(|| Releases::start(nodes.members(), began, seed));
         let traffic = Traffic::new(began);
         let watch = Watch::new(began, PREFIX);
         let first_term = nodes.term();
@@ -130,6 +140,7 @@ impl Experiment {
             targets,
             recording,
             keys,
+            releases,
             first_term,
             expected_elections: 0,
             impaired_periods: Vec::new(),
@@ -150,6 +161,9 @@ impl Experiment {
     pub fn add_member(&mut self, index: usize) {
         let member = self.nodes.member(index);
         self.keys.add(member.clone());
+        if let Some(releases) = &self.releases {
+            releases.add(member.clone());
+        }
         self.observe(member);
     }
 

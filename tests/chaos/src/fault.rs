@@ -101,9 +101,8 @@ impl Fault {
         // The previous release may not support the feature level of a new cluster.
         let before = Requirement::build_before(platform)
             .filter(|_| self.requires.contains(&Requirement::BuildBefore));
-        let build = before.unwrap_or_else(|| platform.build());
         let has_disks = self.requires.contains(&Requirement::Disks);
-        Experiment::start(platform, build, nodes, has_disks, seed)
+        Experiment::start(platform, before, nodes, has_disks, seed)
     }
 
     /// Injects the fault, ends it again, and waits until the cluster works. Observes the floating

@@ -11,5 +11,6 @@ pub mod nodes;
 pub mod power;
 pub mod quotas;
 pub mod random_faults;
+pub mod releases;
 pub mod target;
 pub mod traffic;

@@ -5,6 +5,7 @@ mod config_history;
 pub(crate) mod console;
 mod deletions;
 mod extreme_values;
+mod files;
 mod gate;
 mod gitops;
 mod plans;

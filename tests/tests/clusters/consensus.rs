@@ -4,6 +4,7 @@ mod backup;
 mod backup_restore;
 mod basics;
 mod disks;
+mod files;
 mod installation;
 mod linearizability;
 mod lost_quorum;

@@ -4,7 +4,7 @@ use base::{cidr::Cidr, text_file};
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, auth_request,
+    Nginx, Scope, auth_request, site,
     syntax::{Directive, named},
     upstream::parse_duration_ms,
     variable,
@@ -314,7 +314,8 @@ impl<'n> Nginx<'n> {
 
     /// Translates changes to responses.
     pub(super) fn translate_response_changes(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        if scope.is_on("gzip") {
+        // A site compresses its files by itself.
+        if scope.is_on("gzip") && site::find_folder(scope).is_none() {
             self.translate_gzip(rule, scope);
         }
         self.translate_response_headers(rule, scope);
@@ -353,7 +354,10 @@ impl<'n> Nginx<'n> {
             if is_added && auth_request::find_client_header(header, scope).is_some() {
                 continue;
             }
-            if is_added && !header.has("always") {
+            // The route of a site sets this header only for files.
+            let is_for_files = header.first().eq_ignore_ascii_case("cache-control")
+                && site::find_folder(scope).is_some();
+            if is_added && !header.has("always") && !is_for_files {
                 let text = "`add_header` without `always` now applies to error responses too";
                 self.report(Effect::Changed, header, text, rule);
             }

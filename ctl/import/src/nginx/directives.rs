@@ -56,7 +56,8 @@ const TUNING: &str = "access_log error_log log_* open_* rewrite_log uninitialize
     opentracing* datadog* session_log* use multi_accept accept_mutex* zone";
 
 /// Directives that define variables, adjust another directive, or apply only to files and to other
-/// protocols than HTTP. A route that uses such a variable, file or protocol has its own finding.
+/// protocols than HTTP. A route that uses such a variable or protocol has its own finding, and the
+/// module `site` handles the directives for files.
 const HARMLESS: &str = "events stream server_name_in_redirect absolute_redirect port_in_redirect \
     recursive_error_pages http2* http3* ssl ssl_* real_ip_* root alias index autoindex* \
     random_index types etag if_modified_since disable_symlinks fancyindex* flv mp4* hls* f4f* \

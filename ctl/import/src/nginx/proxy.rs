@@ -1,6 +1,6 @@
 //! Translates the action of a location, such as `proxy_pass`.
 
-use super::{Nginx, Scope, auth_request, reply, rewrite, syntax::Directive};
+use super::{Nginx, Scope, auth_request, reply, rewrite, site, syntax::Directive};
 use crate::{
     Effect,
     address::Address,
@@ -136,8 +136,8 @@ impl<'n> Nginx<'n> {
         true
     }
 
-    /// Translates the directive that produces the response. Only proxying over HTTP and gRPC has an
-    /// equivalent, so any other handler closes the rule.
+    /// Translates the directive that produces the response. Only files and proxying over HTTP and
+    /// gRPC have an equivalent, so any other handler closes the rule.
     fn translate_handler(&mut self, location: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let find_local = |name: &str| scope.find_local(name);
         let advice = if self.output.options.old_gateway.is_some() {
@@ -163,6 +163,8 @@ impl<'n> Nginx<'n> {
                 &location.position,
                 "nodes have metrics of their own, at `/metrics` of the admin API",
             );
+        } else if let Some(folder) = site::find_folder(scope) {
+            self.translate_site(location, folder, rule, scope, advice);
         } else if let Some(files) = find_local("try_files") {
             rule.close(
                 &files.position,

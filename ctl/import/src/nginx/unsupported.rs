@@ -3,7 +3,7 @@
 use super::{
     Nginx, Scope,
     directives::{self, Handling},
-    include,
+    include, site,
     syntax::Directive,
     value,
 };
@@ -200,8 +200,11 @@ impl Nginx<'_> {
             }
         }
 
+        let serves_files = site::find_folder(scope).is_some();
         for page in scope.all("error_page") {
-            self.report_error_page(page, rule);
+            if !(serves_files && site::is_not_found_page(page)) {
+                self.report_error_page(page, rule);
+            }
         }
         self.report_ignored_parameters(rule, scope);
     }
@@ -283,7 +286,8 @@ impl Nginx<'_> {
         }
     }
 
-    fn report_error_page(&mut self, page: &Directive, rule: &Rule) {
+    /// Reports an `error_page` that is left out.
+    pub(super) fn report_error_page(&mut self, page: &Directive, rule: &Rule) {
         // A new status, a named location or a URL replaces the response, and not only its body.
         let replaces_response =
             |word: &String| word.starts_with(['=', '@']) || base::url::split_scheme(word).is_some();

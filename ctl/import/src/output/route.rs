@@ -258,7 +258,9 @@ fn reopening_instructions(
     placeholder_field: &str,
     action: &Map<String, Value>,
 ) -> Vec<String> {
-    let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
+    let is_complete = action.contains_key("upstream")
+        || action.contains_key("site")
+        || rule.treatment.responds_directly();
     let missing_part = if is_complete {
         ""
     } else {

@@ -9,6 +9,7 @@ mod fails_closed;
 mod faithful;
 mod gateway_rules;
 mod listeners;
+mod nginx_files;
 mod nginx_order;
 mod nginx_protections;
 mod nginx_sites;
@@ -20,11 +21,16 @@ mod traefik_setups;
 mod usual_setups;
 
 use gateway_proxy::CompiledConfig;
-use model::{Change, Config, Kind, Name, Op, api::ExplainRequest, document::Document};
+use model::{
+    Change, Config, Kind, Name, Op,
+    api::ExplainRequest,
+    document::{Document, canonical},
+};
+use serde_json::{Value, json};
 
 /// Returns the config of a valid document. Objects that the document only refers to are created.
 fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
-    let document =
+    let mut document =
         Document::read(document).unwrap_or_else(|violations| panic!("{violations:?}\n{document}"));
     let mut config = Config::default();
     let put = |(kind, name, doc): &(Kind, &str, &str)| Op::Put {
@@ -37,6 +43,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
         ops: references.iter().map(put).collect(),
     });
 
+    assume_uploads(&mut document, &mut config);
     let change = document.change(&config);
     assert_eq!(
         model::check::check(&config, &change, &policies_standard::standard()),
@@ -48,6 +55,22 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     );
     config.apply(&change);
     config
+}
+
+/// Gives each site an `index.html` instead of the files that `from` names.
+fn assume_uploads(document: &mut Document, config: &mut Config) {
+    for ((kind, name), doc) in &mut document.objects {
+        if *kind == Kind::Site {
+            let holder = config.holder_of(name);
+            let files = [("index.html", b"page".as_slice())];
+            let digest = config.contents.assume_files(&holder, files).unwrap();
+
+            let mut site: Value = serde_json::from_slice(doc).unwrap();
+            site.as_object_mut().unwrap().remove("from").unwrap();
+            site["digest"] = json!(digest);
+            *doc = canonical(&site);
+        }
+    }
 }
 
 /// Returns the name of the route for a request.

@@ -578,7 +578,11 @@ fn a_protected_folder_for_acme_challenges_is_not_left_out() {
         ("", "auth_jwt api;"),
     ] {
         let route = get(&with(outer, inner), &format!("{path}x"));
-        assert!(route["respond"].is_object(), "{outer} {inner}");
+        let has_check = route["policies"].as_array().is_some_and(|policies| {
+            let mut names = policies.iter().filter_map(Value::as_str);
+            names.any(|name| !name.starts_with("body-"))
+        });
+        assert!(route["respond"].is_object() || has_check, "{outer} {inner}");
     }
 
     let open = with("auth_basic staff; deny all;", "auth_basic off; allow all;");

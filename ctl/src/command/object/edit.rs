@@ -51,7 +51,9 @@ impl Edit {
 
 /// Parses a kind that can be edited, in singular or plural.
 fn parse_kind(text: &str) -> Result<Kind, String> {
-    let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Key);
+    let kinds = Kind::ALL
+        .into_iter()
+        .filter(|kind| *kind != Kind::Key && !kind.has_files());
     let name = text.replace('-', "_");
     kinds
         .clone()

@@ -10,17 +10,16 @@ use std::{collections::BTreeSet, path::Path};
 
 use clap::Args;
 use model::{
-    Kind, Name,
+    Kind,
     api::{
         Apply, ApplyRequest, CommonParameters, ListObjects, NoBody, Object, ObjectSpec, PutObject,
         WriteResult,
     },
-    owner::team_prefix,
     pem_fields::PEM_FIELDS,
 };
 use serde_json::{Value, json};
 
-use super::{Spec, fetch_existing, fetch_latest, linearizable};
+use super::{Spec, fetch_existing, fetch_latest, fetch_team, linearizable};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
@@ -397,26 +396,14 @@ impl<S: Spec> Writer<'_, S> {
             prune: false,
             keep: Vec::new(),
             dry_run: false,
+            versions: Vec::new(),
         };
         let parameters = CommonParameters {
-            team: self.fetch_team().await,
+            team: fetch_team(self.global, self.client, name).await,
             ..self.parameters()
         };
         let call = Call::new(&Apply {}, &request, &parameters).if_match(Some(revision));
         Ok(PreparedWrite { call, document })
-    }
-
-    /// Fetches the team that owns the object, unless `--team` names one. The platform needs no
-    /// `--team` for a single object, but a request with a document must name the team.
-    async fn fetch_team(&self) -> Option<Name> {
-        if self.global.team.is_some() {
-            return None;
-        }
-        let prefix = team_prefix(self.name)?;
-        let team = Box::pin(fetch_existing(self.client, Kind::Team, prefix))
-            .await
-            .ok()?;
-        Some(team.name)
     }
 
     /// Fetches the revision of the whole config, which each page of a list has.

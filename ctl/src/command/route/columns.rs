@@ -58,6 +58,9 @@ fn format_action(spec: &Value) -> String {
     if let Some(status) = spec["respond"]["status"].as_u64() {
         return format!("response {status}");
     }
+    if let Some(site) = spec["site"].as_str() {
+        return format!("site {site}");
+    }
     if let Some(steps) = spec["compose"]["steps"].as_object() {
         let mut upstreams: Vec<_> = steps
             .values()
@@ -157,6 +160,7 @@ mod tests {
                 "redirect https://a:8443/b",
             ),
             (json!({"respond": {"status": 404}}), "response 404"),
+            (json!({"site": "docs"}), "site docs"),
             (json!({"upstream": "u"}), "u"),
             (
                 json!({"upstreams": [{"respond": {"status": 500}, "weight": 2}]}),

@@ -1,7 +1,13 @@
 {{- $name := include "phalanx.name" . }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
 {{- $replicas := int .Values.replicas }}
-{{- $before := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | int }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $before := dig "spec" "replicas" 0 $installed | int }}
+{{- /* Kubernetes refuses a change of volumeClaimTemplates, so an upgrade keeps the size. */}}
+{{- $size := .Values.storage.size }}
+{{- range dig "spec" "volumeClaimTemplates" (list) $installed }}
+{{- $size = .spec.resources.requests.storage }}
+{{- end }}
 {{- if and (eq $replicas 1) (gt $before 1) }}
 {{- fail "One pod is no majority of the voters. First run `gwctl cluster leave` in the other pods, and `kubectl scale --replicas=1`" }}
 {{- end }}
@@ -151,4 +157,4 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size }}
+            storage: {{ $size }}

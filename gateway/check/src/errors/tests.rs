@@ -22,7 +22,7 @@ fn an_error_of_a_set_is_reported_once_and_a_rule_set_needs_a_rule() {
         (Kind::RuleSet, waf, "a.conf", "# SecRule ARGS a id:1", 1),
         (Kind::Schema, validate, "A.YAML", "a: [", 1),
     ] {
-        let set = packed::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
+        let set = model::PolicyFiles::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
         let config = Config::default().with_ops(&[put(Kind::Policy, "p", policy)]);
         let change = Change {
             base: config.revision,

@@ -17,7 +17,7 @@ use policy::Stage;
 
 use super::{
     bypasses, compositions::Successor, conditional_refusals, gate_rules::GateRules,
-    moved_members::Chain, operations, outranked, replacements, wider_routes,
+    moved_members::Chain, operations, outranked, replacements, site_files, wider_routes,
 };
 use crate::{
     affected::Affected,
@@ -55,7 +55,11 @@ pub(crate) struct Routed<'v> {
 /// Returns the requests that get past a protection which the config states.
 pub fn unprotected(compiled: &CompiledConfig) -> Vec<Unprotected> {
     let routes = compiled.routes.keys().map(|name| (Kind::Route, name));
-    View::new(compiled, &[]).find_gaps(&routes.collect())
+    let selection: Selection<'_> = routes.collect();
+    let view = View::new(compiled, &[]);
+    let mut gaps = view.find_gaps(&selection);
+    gaps.extend(site_files::find(None, &view, &selection));
+    gaps
 }
 
 impl<'p> View<'p> {

@@ -128,7 +128,7 @@ impl<'p> Moves<'p> {
         for [from, to] in &self.kept {
             if from.route.may_protect()
                 && tells_spellings_apart(from.path())
-                && !from.route.upstreams().eq(to.route.upstreams())
+                && !from.route.has_destinations_of(to.route)
             {
                 claimants.push(to.clone());
             }
@@ -445,8 +445,7 @@ impl<'p> Moves<'p> {
     fn try_pages_left_behind(&self, search: &Search<'_>, nearby: &mut NearbyLosses) {
         let old = self.old.compiled;
         let new = self.new.compiled;
-        let leaves =
-            |[from, to]: &&[HostMatch<'p>; 2]| !from.route.upstreams().eq(to.route.upstreams());
+        let leaves = |[from, to]: &&[HostMatch<'p>; 2]| !from.route.has_destinations_of(to.route);
         let mut leaving: Vec<HostMatch<'p>> = self.gone.clone();
         leaving.extend(
             self.kept

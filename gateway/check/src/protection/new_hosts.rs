@@ -93,8 +93,9 @@ fn page_key<'p>(
     host_match: &HostMatch<'p>,
     host: Option<&'p str>,
 ) -> (Option<&'p str>, &'p str, Vec<&'p Name>) {
-    let upstreams = host_match.route.upstreams().collect();
-    (host, host_match.path().text(), upstreams)
+    let route = host_match.route;
+    let destinations = route.upstreams().chain(route.site()).collect();
+    (host, host_match.path().text(), destinations)
 }
 
 /// True if `guard` may get requests with which `original` would reach the same target.

@@ -19,7 +19,7 @@ pub(crate) const ANY_VALUE: &str = "1";
 /// The maximum size of the text for a repetition in a regular expression.
 const EXAMPLE_BYTES_MAX: usize = 1_024;
 /// A path segment that no config is likely to name.
-const RARE_VALUE: &str = "x-1.y";
+pub(crate) const RARE_VALUE: &str = "x-1.y";
 
 /// Describes an invented request, as `GET api.example/admin with header x-beta`. The values of
 /// headers and parameters are left out, because they can be secret.

@@ -17,7 +17,7 @@ use crate::search::invented::{ANY_VALUE, paths_with_prefix};
 /// The variable for all segments after a prefix.
 const REST: &str = "{}";
 
-/// One match of a route, combined with one upstream of the route.
+/// One match of a route, combined with one upstream of the route, or with its site.
 pub(crate) struct UpstreamMapping<'p> {
     pub(crate) matched: Matched<'p>,
     pub(crate) spec: &'p Route,
@@ -37,7 +37,7 @@ pub(crate) struct UpstreamMapping<'p> {
 }
 
 impl<'p> UpstreamMapping<'p> {
-    /// Returns the mappings of all routes, by their upstream.
+    /// Returns the mappings of all routes with upstreams, by their upstream.
     pub(crate) fn by_upstream(
         compiled: &'p CompiledConfig,
         is_new: &dyn Fn(Kind, &Name) -> bool,
@@ -47,6 +47,9 @@ impl<'p> UpstreamMapping<'p> {
             let Some(route) = compiled.routes.get(name) else {
                 continue;
             };
+            if route.site().is_some() {
+                continue;
+            }
             let matchers = entry.spec.matches_or_any().take(route.matches.len());
             for (index, matcher) in matchers.enumerate() {
                 for mut mapping in Self::list(Matched::new(route, index), &entry.spec, matcher) {
@@ -86,6 +89,7 @@ impl<'p> UpstreamMapping<'p> {
         let main_and_canary = spec
             .upstream
             .iter()
+            .chain(&spec.site)
             .chain(spec.canary.iter().map(|canary| &canary.upstream));
         let mut mappings: Vec<Self> = main_and_canary
             .map(|upstream| new_mapping(upstream, rewrite))

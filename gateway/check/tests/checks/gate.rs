@@ -7,6 +7,7 @@ mod paths;
 mod policies;
 mod regexes;
 mod senders;
+mod sites;
 
 use gateway_check::{Write, gate};
 use gateway_routes::CompiledConfig;

@@ -10,6 +10,7 @@
 mod gate;
 mod readings;
 mod router;
+mod sites;
 mod state;
 mod world;
 

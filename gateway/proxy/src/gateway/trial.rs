@@ -110,8 +110,11 @@ async fn run_untimed(
         build_request(&explain_request, &settings.limits).map_err(TrialError::Request)?;
     check_canned_headers(request)?;
 
-    let (route, protected) =
-        find_route(&settings, &catalog, config.clone(), explain_request).await?;
+    let FoundRoute {
+        route,
+        file,
+        protected,
+    } = find_route(&settings, &catalog, config.clone(), explain_request).await?;
     let mut config = config_with_only_route(&config, route.as_ref());
     let secrets = SecretValues::new(&config, &catalog, route.as_ref());
 
@@ -161,6 +164,7 @@ async fn run_untimed(
 
     let mut trial = Trial {
         route,
+        file: file.filter(|_| reason.is_none()),
         policy,
         cause,
         reason,
@@ -181,14 +185,22 @@ fn check_canned_headers(request: &TrialRequest) -> Result<(), TrialError> {
     Ok(())
 }
 
-/// Compiles the config on another thread, and returns the route that matches the request. Also
-/// returns the protected headers of the whole config, because other routes can set them too.
+/// What the whole config says about a request.
+struct FoundRoute {
+    route: Option<Name>,
+    /// The file that the route's site has for the request.
+    file: Option<String>,
+    /// The protected headers of the whole config, because other routes can set them too.
+    protected: ProtectedHeaders,
+}
+
+/// Compiles the config on another thread, and returns the route that matches the request.
 async fn find_route(
     settings: &Settings,
     catalog: &Catalog,
     config: Config,
     request: ExplainRequest,
-) -> Result<(Option<Name>, ProtectedHeaders), TrialError> {
+) -> Result<FoundRoute, TrialError> {
     let limits = Arc::new(settings.limits.clone());
     let mut empty = CompiledConfig::new(catalog.clone());
     empty.protected_headers.listed = settings.options.pass_headers.as_slice().into();
@@ -197,8 +209,11 @@ async fn find_route(
             .install_closing(&config)
             .map_err(|error| TrialError::Config(error.to_string()))?;
         compiled.limits = limits;
-        let route = compiled.explain(&request).route;
-        Ok((route, compiled.protected_headers))
+        Ok(FoundRoute {
+            route: compiled.explain(&request).route,
+            file: compiled.explain_file(&request),
+            protected: compiled.protected_headers,
+        })
     });
     compiling.await.map_err(failed)?
 }
@@ -240,6 +255,9 @@ fn config_with_only_route(config: &Config, route: Option<&Name>) -> Config {
     {
         reduced.routes.insert(name.clone(), entry.clone());
     }
+    let entry = route.and_then(|name| config.routes.get(name));
+    let site = entry.and_then(|entry| entry.spec.site.as_ref());
+    reduced.sites = config.sites.filtered(|name, _| Some(name) == site);
     reduced
 }
 

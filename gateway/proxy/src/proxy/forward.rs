@@ -623,7 +623,7 @@ impl Forwarding<'_> {
     /// Returns the path rewrite of the split, or else of the route.
     fn changed_path(&self) -> Option<&NewPath> {
         let from_split = self.split.and_then(|split| split.target.path.as_ref());
-        from_split.or_else(|| self.matched.route.new_target()?.path.as_ref())
+        from_split.or_else(|| self.matched.route.new_path())
     }
 
     /// The `Host` header that the target gets instead of the client's.

@@ -86,6 +86,10 @@ impl<'a> Flow<'a> {
                 return self.redirect(redirect, &head, matched, target, query.as_deref());
             }
             Action::Respond(fixed) => return Ok(self.respond_with(fixed, route, None)),
+            Action::Site(name) => {
+                let new_path = new_path.as_deref();
+                return Box::pin(self.serve_site(name, &head, matched, target, new_path)).await;
+            }
             Action::Compose(composition) => {
                 let request = ComposedRequest {
                     matched,

@@ -13,4 +13,5 @@ mod listeners;
 mod messages;
 mod observability;
 mod policies;
+mod sites;
 mod upstreams;

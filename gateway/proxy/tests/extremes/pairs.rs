@@ -45,7 +45,7 @@ fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
         .iter()
         .map(|(name, files)| {
             let packed =
-                gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap();
+                model::PolicyFiles::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap();
             Op::Put {
                 kind: Kind::Schema,
                 name: Name::new(name).unwrap(),

@@ -329,7 +329,8 @@ fn shared_objects(file: &Value, key: &str) -> Config {
                 kind,
                 name,
                 json!(
-                    gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap()
+                    model::PolicyFiles::pack(&serde_json::from_value(files.clone()).unwrap())
+                        .unwrap()
                 ),
             );
         }

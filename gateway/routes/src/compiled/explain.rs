@@ -224,7 +224,10 @@ impl CompiledConfig {
             explanation.reason = Some(reason.as_str().to_owned());
         } else {
             explanation.policies = self.unchecked_policies(matched, &request.host, path);
-            explanation.action = Some(route.describe_action(role));
+            explanation.action = Some(match route.site() {
+                Some(site) => self.describe_answer(site, matched, request, path),
+                None => route.describe_action(role),
+            });
             explanation.steps = route.explain_steps(role);
         }
     }

@@ -3,6 +3,7 @@
 pub mod closed;
 mod proxied;
 mod routes;
+mod sites;
 mod stale;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -45,7 +46,7 @@ impl CompiledConfig {
     /// the changes, with these exceptions:
     ///
     /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
-    ///   stage, or a requirement, secret or team has changed.
+    ///   stage, or a requirement, secret, site or team has changed.
     /// - All upstreams are examined if a certificate or secret has changed.
     /// - With `http_proxy`, a change of a route, policy or sink examines the references of all
     ///   routes, policies and sinks.
@@ -127,6 +128,7 @@ impl CompiledConfig {
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
             next.put_route(name, entry, config);
         }
+        next.install_sites(config);
 
         let has_changed_policies =
             !self.config.policies.ptr_eq(&config.policies) || !self.closed.is_empty();
@@ -223,6 +225,9 @@ impl CompiledConfig {
         // The checks reuse the compiled policies, so none may be of another version.
         for diff in self.config.policies.diff(&config.policies) {
             next.policies.remove(diff.name());
+        }
+        for diff in self.config.sites.diff(&config.sites) {
+            next.sites.remove(diff.name());
         }
         next.config = config;
         next

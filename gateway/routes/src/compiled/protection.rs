@@ -112,12 +112,12 @@ impl Matched<'_> {
 }
 
 impl CompiledRoute {
-    /// False if the route answers by itself.
+    /// False if the route answers by itself. A site counts as a target, because it has content.
     #[inline]
     pub fn reaches_target(&self) -> bool {
         match &self.action {
             Action::Forward(weighted) => weighted.upstreams().next().is_some(),
-            Action::Compose(_) => true,
+            Action::Compose(_) | Action::Site(_) => true,
             Action::Respond(_) | Action::Redirect(_) => false,
         }
     }

@@ -17,14 +17,14 @@ use gateway_core::{
         changes::{CompiledHeaders, Dependence},
         matcher::CompiledMatch,
         redirect::CompiledRedirect,
-        secrets::{self, AddedSecrets, Secrets},
+        secrets::{self, AddedSecrets},
     },
     observe::access::{Condition, LogRule},
     support::violations::Violations,
 };
 use http::HeaderName;
 use model::{
-    Entry, Name, Objects, Rare, Requirement, Revision, Route, Violation,
+    Config, Entry, Name, Objects, Rare, Requirement, Revision, Route, Violation,
     api::ExplainedStep,
     cluster::Role,
     requirement::RoutePolicies,
@@ -107,6 +107,8 @@ pub enum Action {
     Respond(Box<CompiledResponse>),
     /// Send requests to several upstreams, and combine their responses.
     Compose(Box<Composition>),
+    /// Serve a file of the site with this name. The box keeps routes small.
+    Site(Box<Name>),
 }
 
 impl CompiledRoute {
@@ -146,7 +148,7 @@ impl CompiledRoute {
         let policy_types = || policies.iter().filter_map(|name| kinds.get(name));
         if policy_types().any(|kind| kind.stage == Stage::Cache) {
             rare.get_or_insert_default().version =
-                hash_response_config(spec, &route_policies, secrets);
+                hash_response_config(spec, &route_policies, kinds.config);
         }
         if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
@@ -239,6 +241,26 @@ impl CompiledRoute {
     /// Returns the new path, query and host of forwarded requests.
     pub fn new_target(&self) -> Option<&NewTarget> {
         Some(&self.rare.as_ref()?.target)
+    }
+
+    /// Returns the route's own rewrite of the path.
+    pub fn new_path(&self) -> Option<&NewPath> {
+        self.new_target()?.path.as_ref()
+    }
+
+    /// Returns the name of the site whose files the route serves.
+    #[inline]
+    pub fn site(&self) -> Option<&Name> {
+        if let Action::Site(name) = &self.action {
+            Some(&**name)
+        } else {
+            None
+        }
+    }
+
+    /// True if both routes have the same upstreams, or the same site.
+    pub fn has_destinations_of(&self, other: &Self) -> bool {
+        self.site() == other.site() && self.upstreams().eq(other.upstreams())
     }
 
     /// Returns the path of the redirect, if it has expressions or a query.
@@ -430,7 +452,7 @@ fn compile_matches(
 }
 
 /// Hashes everything in a route that can change its responses.
-fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>, stored: &Secrets) -> u64 {
+fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>, config: &Config) -> u64 {
     let required: Vec<_> = policies
         .requirements
         .iter()
@@ -458,15 +480,18 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>, stored: &Sec
             )
         })
         .collect();
+    let site = spec.site.as_ref().and_then(|name| config.sites.get(name));
     let action = (
         &spec.upstream,
         upstreams,
         &spec.redirect,
         &spec.respond,
         &spec.compose,
+        site.map(|entry| &*entry.spec),
     );
     let references = spec.secret_references();
-    let revisions = secrets::revisions(references.iter().map(|secret| &secret.name), stored);
+    let names = references.iter().map(|secret| &secret.name);
+    let revisions = secrets::revisions(names, &config.secrets);
     let json = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required, revisions))
         .unwrap_or_default();
     SipHasher13::new().hash(&json)
@@ -481,27 +506,35 @@ impl Action {
         violations: &mut Violations,
     ) -> Option<Self> {
         let has_upstream = spec.upstream.is_some() || !spec.upstreams.is_empty();
-        match (has_upstream, &spec.redirect, &spec.respond, &spec.compose) {
-            (true, None, None, None) => Some(Self::Forward(Weighted::compile(spec))),
-            (false, Some(redirect), None, None) => {
+        let Route {
+            redirect,
+            respond,
+            compose,
+            site,
+            ..
+        } = spec;
+        match (has_upstream, redirect, respond, compose, site) {
+            (true, None, None, None, None) => Some(Self::Forward(Weighted::compile(spec))),
+            (false, Some(redirect), None, None, None) => {
                 let path = format!("{path}.redirect");
                 let redirect =
                     CompiledRedirect::compile(redirect, spec.raw_path, &path, violations)?;
                 Some(Self::Redirect(Box::new(redirect)))
             }
-            (false, None, Some(respond), None) => {
+            (false, None, Some(respond), None, None) => {
                 let is_type_added = fixed::adds_type(&spec.response);
                 let fixed = CompiledResponse::compile(respond, is_type_added, path, violations)?;
                 Some(Self::Respond(Box::new(fixed)))
             }
-            (false, None, None, Some(compose)) => {
+            (false, None, None, Some(compose), None) => {
                 let path = format!("{path}.compose");
                 let composition = Composition::compile(compose, spec, &path, kinds, violations)?;
                 Some(Self::Compose(Box::new(composition)))
             }
+            (false, None, None, None, Some(site)) => Some(Self::Site(Box::new(site.clone()))),
             _ => {
-                let message =
-                    "must have exactly one of upstream, upstreams, redirect, respond and compose";
+                let message = "must have exactly one of upstream, upstreams, redirect, respond, \
+                               compose and site";
                 violations.add(path.to_owned(), message.to_owned());
                 None
             }
@@ -515,6 +548,7 @@ impl Action {
             Self::Redirect(redirect) => format!("redirect with {}", redirect.status.as_u16()),
             Self::Respond(response) => format!("respond with {}", response.status.as_u16()),
             Self::Compose(composition) => composition.describe(),
+            Self::Site(name) => format!("serve the files of site {name}"),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Gives a protected route the other spellings of its paths: in another case, and with or without a
 //! slash at the end. Many targets serve the same page for all of them. See
-//! docs/design/http.md#equivalent-paths. `suffixes.rs` adds paths such as `/users.json`.
+//! docs/design/http.md#equivalent-paths. `suffixes.rs` adds paths such as `/users.json`, and
+//! `site/guards.rs` paths such as `/admin/index.html`.
 //!
 //! - The whole route serves the request. Its policies may read its path variables, and only its
 //!   target should get the credential.
@@ -18,6 +19,7 @@ use policy::Stage;
 
 use crate::compiled::{
     Action, CompiledConfig, CompiledRoute, Matched, paths::Unrouted, route::PolicyKinds,
+    site::paths_of_same_file,
 };
 
 /// The maximum number of patterns that are compared if they differ only in case.
@@ -25,14 +27,16 @@ const RESPELLINGS_MAX: usize = 4;
 /// A segment that only a wildcard matches.
 const RARE_SEGMENT: &str = "zq";
 
-/// The fields of a target that say which servers it is, unlike its weight or its zone.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+/// The fields of a target that say which servers it is, unlike its weight or its zone. A site is
+/// a target too.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TargetIdentity<'t> {
     address: Option<&'t str>,
     registry: Option<&'t Name>,
     service: Option<&'t str>,
     port: Option<&'t str>,
     registered: &'t [String],
+    site: Option<&'t Name>,
 }
 
 impl Matched<'_> {
@@ -50,7 +54,12 @@ impl Matched<'_> {
     /// Returns a path in the route's spelling, and without a suffix that the route does not match.
     fn proper_spelling(self, path: &str) -> Option<String> {
         let mut paths = [path].into_iter().chain(path::stems(path));
-        paths.find_map(|path| self.pattern().proper_spelling(path))
+        let proper = paths.find_map(|path| self.pattern().proper_spelling(path));
+        if proper.is_some() || self.route.site().is_none() {
+            return proper;
+        }
+        let mut others = paths_of_same_file(path).into_iter();
+        others.find(|other| self.pattern().matches(other))
     }
 }
 
@@ -216,6 +225,7 @@ impl CompiledConfig {
     ) -> Vec<Matched<'_>> {
         let mut others = self.other_spellings(head, matched, reading);
         others.append(&mut self.guards_of_stems(head, matched, reading));
+        others.append(&mut self.guards_of_file(head, matched, reading));
         others.retain(|other| !self.is_separate_page_of_team(*other, matched));
         others
     }
@@ -387,15 +397,23 @@ impl CompiledConfig {
             && policies.any(|name| !matched.runs(name) && self.decides_access(name))
     }
 
-    /// True if two routes have an upstream or a target in common.
+    /// True if two routes have an upstream, a target or a site in common.
     pub fn share_target(&self, first: &CompiledRoute, second: &CompiledRoute) -> bool {
         let mut upstreams = first.upstreams();
         upstreams.any(|ours| second.upstreams().any(|theirs| ours == theirs))
             || !self.targets_of(first).is_disjoint(&self.targets_of(second))
     }
 
-    /// Returns the targets of a route's upstreams.
+    /// Returns the targets of a route's upstreams, or its site.
     pub fn targets_of(&self, route: &CompiledRoute) -> BTreeSet<TargetIdentity<'_>> {
+        if let Some(site) = route.site() {
+            let stored = self.config.sites.get_key_value(site);
+            return BTreeSet::from_iter(stored.map(|(name, _)| TargetIdentity {
+                site: Some(name),
+                ..TargetIdentity::default()
+            }));
+        }
+
         let upstreams = route.upstreams();
         let entries = upstreams.filter_map(|name| self.config.upstreams.get(name));
         let targets = entries.flat_map(|entry| &entry.spec.targets);
@@ -406,6 +424,7 @@ impl CompiledConfig {
                 service: target.service.as_deref(),
                 port: target.port.as_deref(),
                 registered: &target.registered,
+                site: None,
             })
             .collect()
     }

@@ -459,27 +459,15 @@ fn an_outdated_config_does_not_take_the_consumers_of_a_new_team_for_the_platform
 
 #[test]
 fn each_owner_may_have_the_maximum_number_of_objects() {
-    for (kind, count_max, spec) in [
-        (
-            Kind::Schema,
-            crate::file_set::SETS_MAX,
-            json!({"packed": ""}),
-        ),
-        (
-            Kind::Secret,
-            crate::named_secret::SECRETS_MAX,
-            json!({"value": "x"}),
-        ),
-    ] {
-        let ops: Vec<Op> = (0..count_max)
-            .map(|number| put(kind, &format!("web.s{number}"), &spec))
-            .collect();
-        let full = with_owners().with_ops(&ops);
+    let spec = json!({"value": "x"});
+    let ops: Vec<Op> = (0..crate::named_secret::SECRETS_MAX)
+        .map(|number| put(Kind::Secret, &format!("web.s{number}"), &spec))
+        .collect();
+    let full = with_owners().with_ops(&ops);
 
-        for (name, is_refused) in [("s", false), ("pay.s", false), ("web.s", true)] {
-            let one_more = change(&full, vec![put(kind, name, &spec)]);
-            let violations = check(&full, &one_more);
-            assert_eq!(violations.len(), usize::from(is_refused), "{violations:?}");
-        }
+    for (name, is_refused) in [("s", false), ("pay.s", false), ("web.s", true)] {
+        let one_more = change(&full, vec![put(Kind::Secret, name, &spec)]);
+        let violations = check(&full, &one_more);
+        assert_eq!(violations.len(), usize::from(is_refused), "{violations:?}");
     }
 }

@@ -107,7 +107,7 @@ async fn send_content(content: &Content, parts: &mpsc::Sender<std::io::Result<Fr
     let mut offset = 0_u64;
     while offset < length {
         let mut part = vec![0; PART_BYTES];
-        let read = content.read_at(&mut part, offset);
+        let read = tokio::task::block_in_place(|| content.read_at(&mut part, offset));
 
         // Close the connection if the client stalls. The client can detect the truncation from the
         // content length.

@@ -259,7 +259,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 106_000, "{bytes} bytes");
+        assert!(bytes < 108_000, "{bytes} bytes");
     }
 
     #[test]

@@ -167,6 +167,6 @@ async fn compute(
 fn affects_requests(op: &Op) -> bool {
     matches!(
         op.kind(),
-        Kind::Route | Kind::Policy | Kind::Requirement | Kind::Team
+        Kind::Route | Kind::Policy | Kind::Requirement | Kind::Team | Kind::Schema
     )
 }

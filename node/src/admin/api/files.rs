@@ -1,144 +1,197 @@
-//! File sets: API schemas and WAF rule sets.
+//! Stores a schema or a rule set whose texts are in the request.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
+use base::text_file::without_marks;
 use gateway_proxy::Catalog;
 use model::{
-    Change, Config, FileSet, Kind, Name, Op,
+    Change, Config, Kind, Name, Op, PolicyFiles, Violation,
     api::{FilesRequest, PutRuleSet, PutSchema, WriteResult},
     document,
+    files::{PACKED_BYTES_MAX, ReadError, Texts},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::write;
+use super::{
+    objects::{self, View},
+    steps, write,
+};
 use crate::{
     admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::admission,
     node::Node,
+    uploads::{self, as_files, migration},
 };
 
 endpoints!(put_schema, put_rule_set);
 
+/// The parameters of a request for either kind.
+struct Put {
+    kind: Kind,
+    name: Name,
+    skip_unsupported: bool,
+    is_dry_run: bool,
+}
+
+impl Put {
+    fn to_op(&self, files: PolicyFiles) -> Op {
+        let files = PolicyFiles {
+            skip_unsupported: self.skip_unsupported,
+            ..files
+        };
+        Op::Put {
+            kind: self.kind,
+            name: self.name.clone(),
+            doc: document::canonical(&json!(files)),
+        }
+    }
+}
+
 async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
-    let PutSchema {
-        name,
-        skip_unsupported,
-    } = call.parameters;
-    put(
-        &node,
-        &call.context,
-        Kind::Schema,
-        name,
-        call.body,
-        skip_unsupported.unwrap_or_default(),
-    )
-    .await
+    let request = Put {
+        kind: Kind::Schema,
+        name: call.parameters.name,
+        skip_unsupported: call.parameters.skip_unsupported == Some(true),
+        is_dry_run: call.parameters.dry_run == Some(true),
+    };
+    Box::pin(put(&node, &call.context, request, call.body)).await
 }
 
 async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
-    let skip_unsupported = false;
-    put(
-        &node,
-        &call.context,
-        Kind::RuleSet,
-        call.parameters.name,
-        call.body,
-        skip_unsupported,
-    )
-    .await
+    let request = Put {
+        kind: Kind::RuleSet,
+        name: call.parameters.name,
+        skip_unsupported: false,
+        is_dry_run: call.parameters.dry_run == Some(true),
+    };
+    Box::pin(put(&node, &call.context, request, call.body)).await
 }
 
 async fn put(
     node: &Arc<Node>,
     call: &Context,
-    kind: Kind,
-    name: Name,
-    FilesRequest { files }: FilesRequest,
-    skip_unsupported: bool,
+    request: Put,
+    FilesRequest { files: mut texts }: FilesRequest,
 ) -> Answer<WriteResult> {
-    if files.is_empty() {
+    let Put { kind, ref name, .. } = request;
+    if texts.is_empty() {
         return Err(ApiError::invalid(
             "files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}",
         ));
     }
+    model::private_keys::check_files(kind, &texts).map_err(ApiError::invalid)?;
+    for text in texts.values_mut() {
+        *text = without_marks(text).into_owned();
+    }
+    let expect = write::read_preconditions(&call.headers, kind, name)?;
 
-    model::private_keys::check_files(kind, &files).map_err(ApiError::invalid)?;
-
-    let config = node.cluster()?.consensus.config().borrow().clone();
-    let stored = config
-        .get(kind, &name)
-        .and_then(|object| serde_json::from_slice(&object.doc).ok());
-    let set = pack(&files, stored)?;
-    let doc = document::canonical(&json!(FileSet {
-        skip_unsupported,
-        ..set.clone()
-    }));
-    if doc.len() > kind.bytes_max() {
-        let size_mib = doc.len() >> 20;
-        let limit_mib = kind.bytes_max() >> 20;
-        return Err(ApiError::invalid(format!(
-            "the files have {size_mib} MiB after compression, but may have at most {limit_mib} MiB"
-        )));
+    // The files are checked in memory, so that bad ones are never uploaded.
+    let cluster = node.cluster()?;
+    let mut config = Config::clone(&*objects::config(node, call).await?);
+    let holder = config.holder_of(name);
+    let is_by_digest = migration::stores_by_digest(&cluster);
+    let files = if is_by_digest {
+        let assumed = config.contents.assume_files(&holder, as_files(&texts));
+        PolicyFiles {
+            digest: Some(assumed.map_err(ReadError::from)?),
+            ..PolicyFiles::default()
+        }
+    } else {
+        pack(&config, kind, name, &texts)?
+    };
+    let change = Change {
+        base: config.revision,
+        ops: vec![request.to_op(files.clone())],
+    };
+    if request.is_dry_run {
+        return objects::preview(node, call, &config, change, Vec::new(), false).await;
     }
 
-    let expect = write::read_preconditions(&call.headers, kind, &name)?;
-    let ops = vec![Op::Put {
-        kind,
-        name: name.clone(),
-        doc,
-    }];
-    let mut applied = write::change(node, call, ops, expect, None).await?;
-    if skip_unsupported {
-        let node = node.clone();
-        let listing =
-            tokio::task::spawn_blocking(move || list_left_out(&node.catalog, kind, name, &set));
-        applied.warnings.extend(listing.await.unwrap_or_default());
+    let (counts, steps) = steps::describe(View::new(node, &call.caller, &config), &change.ops);
+    if is_by_digest {
+        write::check_still_allowed(&cluster, call)?;
+        let owner = call.caller.visibility.owner();
+        ApiError::unless_empty(model::check::ownership(&config, &change.ops, owner))?;
+        check_alone(&node.catalog, &config, &request.to_op(files.clone()))?;
+        Box::pin(uploads::store_texts(node, holder, &texts)).await?;
+    }
+    let mut applied = write::change(node, call, change.ops, expect, None).await?;
+    if applied.changed {
+        applied.counts = counts;
+        applied.steps = steps;
+    }
+    if request.skip_unsupported {
+        let left_out = list_left_out(&node.catalog, &config, kind, name, &files);
+        applied.warnings.extend(left_out);
     }
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// Packs files, unless the stored set has the same files. Versions of Zstandard compress
+/// Packs files, unless the stored object has the same files. Versions of Zstandard compress
 /// differently, so after an upgrade, the same upload would otherwise become a new revision.
-fn pack(files: &BTreeMap<String, String>, stored: Option<FileSet>) -> Result<FileSet, ApiError> {
-    if let Some(stored) = stored
-        && gateway_proxy::unpack(&stored).is_ok_and(|stored_files| stored_files == *files)
-    {
-        return Ok(FileSet {
-            skip_unsupported: false,
-            ..stored
-        });
+fn pack(config: &Config, kind: Kind, name: &Name, texts: &Texts) -> Result<PolicyFiles, ApiError> {
+    let stored = config
+        .get(kind, name)
+        .and_then(|object| serde_json::from_slice(&object.doc).ok())
+        .filter(|stored| config.read_texts(name, stored).as_ref() == Ok(texts));
+    let files = match stored {
+        Some(stored) => stored,
+        None => PolicyFiles::pack(texts)?,
+    };
+
+    let bytes = files.packed.as_ref().map_or(0, String::len);
+    if bytes > PACKED_BYTES_MAX {
+        let size_mib = bytes >> 20;
+        let limit_mib = PACKED_BYTES_MAX >> 20;
+        return Err(ApiError::invalid(format!(
+            "the files have {size_mib} MiB after compression, but may have at most {limit_mib} MiB"
+        )));
     }
-    gateway_proxy::pack(files).map_err(ApiError::invalid)
+    Ok(files)
+}
+
+/// Returns the violations of an object in a config that has nothing but the files and the teams of
+/// `config`.
+fn find_own_violations(catalog: &Catalog, config: &Config, op: &Op) -> Vec<Violation> {
+    let mut alone = Config::default();
+    alone.contents = config.contents.clone();
+    alone.teams = config.teams.clone();
+    let change = Change {
+        base: alone.revision,
+        ops: vec![op.clone()],
+    };
+    admission::violations(catalog, &alone, &change)
+}
+
+/// Fails if an object is wrong in itself. One that is stored already may break newer rules.
+fn check_alone(catalog: &Catalog, config: &Config, op: &Op) -> Result<(), ApiError> {
+    if config.with_ops(std::slice::from_ref(op)).revision == config.revision {
+        return Ok(());
+    }
+    ApiError::unless_empty(find_own_violations(catalog, config, op))
 }
 
 /// Returns a warning for each part that `skip_unsupported` has left out. These parts are found by
-/// validating the set without that option, against an empty config.
-fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
-    let prefix = format!("{}.{name}.", kind.plural());
-    let config = Config::default();
-    let doc = document::canonical(&json!(set));
-    let change = Change {
-        base: config.revision,
-        ops: vec![Op::Put { kind, name, doc }],
+/// validating the files without that option.
+fn list_left_out(
+    catalog: &Catalog,
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    files: &PolicyFiles,
+) -> Vec<String> {
+    let strict = Put {
+        kind,
+        name: name.clone(),
+        skip_unsupported: false,
+        is_dry_run: true,
     };
-    admission::violations(catalog, &config, &change)
+    let prefix = format!("{}.{name}.", kind.plural());
+    find_own_violations(catalog, config, &strict.to_op(files.clone()))
         .into_iter()
         .filter(|violation| violation.path.starts_with(&prefix))
         .map(|violation| format!("left out: {}", violation.message))
         .collect()
-}
-
-/// Replaces the packed content of a file set with the file sizes.
-pub(super) fn add_facts(spec: &mut Value) {
-    let set = serde_json::from_value(spec.clone()).ok();
-    let files = set
-        .and_then(|set| gateway_proxy::unpack(&set).ok())
-        .unwrap_or_default();
-    let sizes: BTreeMap<&String, usize> = files
-        .iter()
-        .map(|(name, text)| (name, text.len()))
-        .collect();
-    *spec = json!({"files": sizes});
 }
 
 #[cfg(test)]
@@ -149,19 +202,33 @@ mod tests {
 
     #[test]
     fn the_same_files_keep_the_compression_of_another_version() {
-        let files = |text: &str| BTreeMap::from([("a.yaml".to_owned(), text.repeat(100))]);
-        let json = serde_json::to_vec(&files("old")).unwrap();
+        let name = Name::new("a").unwrap();
+        let texts = |text: &str| Texts::from([("a.yaml".to_owned(), text.repeat(100))]);
+        let json = serde_json::to_vec(&texts("old")).unwrap();
         let mut compressor = zstd::bulk::Compressor::new(1).unwrap();
         compressor.include_checksum(true).unwrap();
-        let stored = FileSet {
-            packed: STANDARD.encode(compressor.compress(&json).unwrap()),
-            skip_unsupported: false,
+        let stored = PolicyFiles {
+            packed: Some(STANDARD.encode(compressor.compress(&json).unwrap())),
+            ..PolicyFiles::default()
         };
-        assert_ne!(pack(&files("old"), None).unwrap(), stored);
-        assert_eq!(pack(&files("old"), Some(stored.clone())).unwrap(), stored);
+        let config = Config::default().with_ops(&[Op::Put {
+            kind: Kind::Schema,
+            name: name.clone(),
+            doc: document::canonical(&json!(stored)),
+        }]);
+        let packed = |config, text| {
+            pack(config, Kind::Schema, &name, &texts(text))
+                .ok()
+                .unwrap()
+        };
 
-        let changed = pack(&files("new"), Some(stored)).unwrap();
-        assert_eq!(gateway_proxy::unpack(&changed).unwrap(), files("new"));
+        let empty = Config::default();
+        assert_ne!(packed(&empty, "old"), stored);
+        assert_eq!(packed(&config, "old"), stored);
+        assert_eq!(
+            config.read_texts(&name, &packed(&config, "new")),
+            Ok(texts("new"))
+        );
     }
 
     #[test]
@@ -173,35 +240,18 @@ mod tests {
             ("a.yaml", document, "left out: PUT /a: "),
             ("a.proto", service, "left out: S.Get: "),
         ] {
-            let set = gateway_proxy::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
-            let list = |set: &FileSet| {
-                list_left_out(
-                    &policies_standard::standard(),
-                    Kind::Schema,
-                    Name::new("a").unwrap(),
-                    set,
-                )
-            };
-            let found = list(&set);
+            let files = PolicyFiles::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
+            let found = list_left_out(
+                &policies_standard::standard(),
+                &Config::default(),
+                Kind::Schema,
+                &Name::new("a").unwrap(),
+                &files,
+            );
             assert!(
                 found.len() == 1 && found[0].starts_with(expected),
                 "{found:?}"
             );
-            assert_eq!(
-                list(&FileSet {
-                    skip_unsupported: true,
-                    ..set
-                }),
-                [""; 0]
-            );
         }
-    }
-
-    #[test]
-    fn only_the_sizes_of_files_are_shown() {
-        let files = [("a.yaml".to_owned(), "openapi".to_owned())].into();
-        let mut spec = json!(gateway_proxy::pack(&files).unwrap());
-        add_facts(&mut spec);
-        assert_eq!(spec, json!({"files": {"a.yaml": 7}}));
     }
 }

@@ -84,8 +84,7 @@ pub(super) async fn prepare(
     let Some(GuardSettings { duration, first }) = settings else {
         return Ok(PreparedGuard::default());
     };
-    // Only the kinds in config documents have old versions that a guard could restore.
-    let has_history = ops.iter().any(|op| op.kind().is_in_documents());
+    let has_history = ops.iter().any(|op| config.keeps_history_of(op));
     if !has_history {
         return Ok(PreparedGuard::default());
     }
@@ -152,7 +151,7 @@ fn choose_settings(
         Some(GuardChoice::Off) => None,
         Some(GuardChoice::For(duration)) => {
             check_guard_duration(duration).map_err(ApiError::invalid)?;
-            history::check_reversible("a guard", ops)?;
+            history::check_reversible("a guard", config, ops)?;
             check_takes_effect("a guard", config, ops)?;
             Some(DefaultGuard {
                 duration,
@@ -238,7 +237,7 @@ fn gets_default_guard(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) 
     let is_exempt = |op: &Op| {
         config.is_sign_up(op) || config.only_revokes_access(op, catalog, Timestamp::EPOCH)
     };
-    ops.iter().all(history::is_reversible) && !ops.iter().all(is_exempt)
+    ops.iter().all(|op| history::is_reversible(config, op)) && !ops.iter().all(is_exempt)
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.

@@ -95,6 +95,9 @@ fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
         sink,
         requirement,
         floating_ip,
+        site,
+        schema,
+        rule_set,
         registry,
     } = query;
     let names = [
@@ -107,6 +110,9 @@ fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::Sink, sink),
         (Kind::Requirement, requirement),
         (Kind::FloatingIp, floating_ip),
+        (Kind::Site, site),
+        (Kind::Schema, schema),
+        (Kind::RuleSet, rule_set),
         (Kind::Registry, registry),
     ];
     names
@@ -621,10 +627,19 @@ pub(super) async fn config_at(
 ///
 /// # Errors
 /// Fails if the change touches an object whose old versions are not stored.
-pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), ApiError> {
-    let Some(op) = ops.iter().find(|op| !is_reversible(op)) else {
+pub(super) fn check_reversible(option: &str, config: &Config, ops: &[Op]) -> Result<(), ApiError> {
+    let Some(op) = ops.iter().find(|op| !is_reversible(config, op)) else {
         return Ok(());
     };
+    if op.kind().has_texts() {
+        return Err(ApiError::invalid(format!(
+            "{option} does not work for {} {} yet: the cluster keeps its old versions from feature \
+             level {} on. See `gwctl cluster status`",
+            op.kind(),
+            op.name(),
+            model::files::FILES_LEVEL
+        )));
+    }
 
     let kinds: Vec<&str> = Kind::ALL
         .into_iter()
@@ -639,9 +654,9 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), ApiError>
 }
 
 /// True if a change with this operation may be reverted. A deleted key stays deleted.
-pub(super) fn is_reversible(op: &Op) -> bool {
+pub(super) fn is_reversible(config: &Config, op: &Op) -> bool {
     let deletes_key = op.kind() == Kind::Key && matches!(op, Op::Delete { .. });
-    op.kind().is_in_documents() || deletes_key
+    config.keeps_history_of(op) || deletes_key
 }
 
 #[cfg(test)]
@@ -743,9 +758,20 @@ mod tests {
             kind,
             name: Name::new("a").unwrap(),
         };
-        assert!(check_reversible("a guard", &[delete(Kind::Route), delete(Kind::Key)]).is_ok());
-        let refused =
-            check_reversible("a guard", &[delete(Kind::Route), delete(Kind::Secret)]).unwrap_err();
+        assert!(
+            check_reversible(
+                "a guard",
+                &Config::default(),
+                &[delete(Kind::Route), delete(Kind::Key)]
+            )
+            .is_ok()
+        );
+        let refused = check_reversible(
+            "a guard",
+            &Config::default(),
+            &[delete(Kind::Route), delete(Kind::Secret)],
+        )
+        .unwrap_err();
         assert!(
             format!("{refused:?}").contains("old versions of a secret"),
             "{refused:?}"

@@ -10,25 +10,27 @@ use model::{
     Change, Config, Kind, Name, Op, Revision,
     api::{
         Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject,
-        ListObjects, Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod,
-        WriteResult,
+        ListObjects, Object, ObjectSpec, Objects, PlannedVersion, PutObject, TcpExplanation,
+        TrafficPeriod, WriteResult,
     },
     block,
     config::StoredObject,
     credential,
     document::{self, Document, Normalizer},
+    files::Holder,
 };
 use raft::{BaseCondition, Edit, Expect};
 use serde_json::Value;
 
 use super::{
-    certificates, effects, files, history, keys, search::Search, steps, traffic, violations,
+    certificates, effects, file_lists, history, keys, search::Search, steps, traffic, violations,
     warnings, write,
 };
 use crate::{
     admin::server::{Answer, ApiError, Call, Caller, Context, Reply, memory, reply},
     cluster::{admission, handle::ClusterHandle},
     node::Node,
+    uploads::migration,
 };
 
 endpoints!(list, get, put, delete, apply, export, explain_tcp);
@@ -40,11 +42,8 @@ const APPLY_RETRIES_MAX: usize = 4;
 /// Time limit for a linearizable read.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes the fields that no caller may see. File contents and certificates get a summary.
-fn hide_secrets(kind: Kind, spec: &mut Value) {
-    if kind.has_files() {
-        return files::add_facts(spec);
-    }
+/// Removes the fields that no caller may see. A certificate gets a summary.
+pub(super) fn hide_secrets(kind: Kind, spec: &mut Value) {
     if let Some(fields) = spec.as_object_mut() {
         for hidden in kind.hidden_fields() {
             fields.remove(*hidden);
@@ -72,11 +71,20 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns an object with its secrets redacted.
-    pub(super) fn show(self, kind: Kind, name: &Name, stored: &StoredObject) -> Object {
+    /// Returns the fields of an object, with its secrets redacted.
+    pub(super) fn fields(self, kind: Kind, stored: &StoredObject) -> Value {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
+        spec
+    }
+
+    /// Returns an object with its secrets redacted, and with a summary of its files.
+    pub(super) fn show(self, kind: Kind, name: &Name, stored: &StoredObject) -> Object {
+        let mut spec = self.fields(kind, stored);
+        if kind.has_files() {
+            file_lists::add_facts(self.config, kind, name, &stored.doc, &mut spec);
+        }
         Object {
             kind,
             name: name.clone(),
@@ -90,8 +98,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Hides the values that the caller may not see. File sets need no redaction, because responses
-    /// only show their names and sizes.
+    /// Hides the values that the caller may not see. Objects with files have none.
     pub(super) fn hide_credentials(self, kind: Kind, spec: &mut Value) {
         if !self.caller.role.may_see_values() && !kind.has_files() {
             credential::hide(kind, spec, self.config, self.catalog);
@@ -211,7 +218,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
 
     // Shorten the page if its objects are large. Lists don't show the contents of files.
     let listed_bytes = |name: &Name| match config.get(kind, name) {
-        Some(stored) if !kind.has_files() => stored.doc.len(),
+        Some(stored) if !kind.has_texts() => stored.doc.len(),
         _ => 0,
     };
     let count = memory::count_fitting(names.iter().take(limit).map(listed_bytes));
@@ -308,6 +315,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             // Also check the valid rest of the object, to report all errors at once.
             let document = Document {
                 objects: [((kind, name), invalid.rest)].into(),
+                ..Document::default()
             };
             // The platform may write a single object of any team.
             if !call.caller.visibility.is_all() {
@@ -440,7 +448,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 }
 
 /// Checks a change and returns its effects, without making it. `warnings` are those of its plan.
-async fn preview(
+pub(super) async fn preview(
     node: &Node,
     call: &Context,
     config: &Config,
@@ -490,12 +498,18 @@ async fn preview(
 async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let Call {
         context: call,
-        body: request,
+        body: mut request,
         ..
     } = call;
     if !request.prune && !request.keep.is_empty() {
         return Err(ApiError::invalid(
             "keep has no effect without prune: leave it out",
+        ));
+    }
+
+    if !request.dry_run && !request.versions.is_empty() {
+        return Err(ApiError::invalid(
+            "versions is only for a dry run: upload the files first",
         ));
     }
 
@@ -506,7 +520,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     // The text can be large, so free it before the write.
     drop(request.document);
     if !parse_errors.is_empty() {
-        let config = config(&node, &call).await?;
+        let config = with_versions(config(&node, &call).await?, &call, &request.versions);
         check_owner(&config, &document, &call)?;
         let all_violations = violations::all(&node.catalog, &config, &document, parse_errors);
         return Err(ApiError::violations(all_violations));
@@ -514,9 +528,14 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 
     let requested_base = write::if_match(&call.headers)?;
     let owner = call.caller.visibility.owner();
+    // A later `gwctl schema set` is no conflict for a document without schemas.
+    if migration::stores_by_digest(&*node.cluster()?) {
+        request.keep.extend(document.unmanaged_kinds());
+    }
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
+        let config = with_versions(config, &call, &request.versions);
         check_owner(&config, &document, &call)?;
         let mut change = document.change(&config);
         if request.prune {
@@ -563,6 +582,21 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Returns the config as if the caller had uploaded these versions of files.
+fn with_versions(
+    mut config: Arc<Config>,
+    call: &Context,
+    versions: &[PlannedVersion],
+) -> Arc<Config> {
+    let holder = Holder(call.caller.visibility.team().cloned());
+    for PlannedVersion { digest, chunks } in versions {
+        let contents = &mut Arc::make_mut(&mut config).contents;
+        contents.add_in_memory(&holder, chunks.iter().cloned());
+        contents.assume_version(&holder, *digest);
+    }
+    config
 }
 
 /// Fails if the document has an object of another owner than the caller acts for.

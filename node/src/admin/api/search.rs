@@ -41,7 +41,13 @@ fn searchable_texts<'c>(
                 texts.push(("path", text.as_str()));
             }
 
-            for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
+            for (field, wanted) in [
+                ("upstream", Kind::Upstream),
+                ("policy", Kind::Policy),
+                ("site", Kind::Site),
+                ("schema", Kind::Schema),
+                ("rule_set", Kind::RuleSet),
+            ] {
                 let objects = dependencies.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
             }

@@ -5,10 +5,14 @@ use model::{
     api::{Counts, Step, Verb, WriteResult},
     config::Difference,
     config::StoredObject,
+    document,
 };
 use serde_json::Value;
 
-use super::objects::View;
+use super::{
+    file_lists,
+    objects::{View, hide_secrets},
+};
 use crate::admin::server::memory;
 
 /// The maximum number of steps in a response. The counts still cover all steps.
@@ -63,6 +67,10 @@ fn doc_bytes(stored: Option<&StoredObject>) -> usize {
     stored.map_or(0, |stored| stored.doc.len())
 }
 
+fn doc_of(stored: Option<&StoredObject>) -> Option<&[u8]> {
+    stored.map(|stored| &*stored.doc)
+}
+
 impl ObjectChange for Op {
     fn verb(&self, view: View<'_>) -> Verb {
         match self {
@@ -84,16 +92,25 @@ impl ObjectChange for Op {
     fn to_step(&self, verb: Verb, view: View<'_>) -> Step {
         let (kind, name) = self.target();
         let stored = view.config.get(kind, name);
-        let after = match self {
-            Self::Put { doc, .. } => serde_json::from_slice(doc).ok(),
+        let doc = match self {
+            Self::Put { doc, .. } => Some(&**doc),
             Self::Delete { .. } | Self::SetCreated { .. } => None,
+        };
+        let mut after = doc.and_then(|doc| serde_json::from_slice(doc).ok());
+        if let Some(after) = after.as_mut().filter(|_| kind.has_texts()) {
+            hide_secrets(kind, after);
+        }
+        let files = match self {
+            Self::SetCreated { .. } => None,
+            _ => file_lists::compare(view.config, kind, name, [doc_of(stored.as_ref()), doc]),
         };
         Step {
             verb,
             kind,
             name: name.clone(),
-            before: stored.map(|stored| view.show(kind, name, &stored).spec),
+            before: stored.map(|stored| view.fields(kind, &stored)),
             after,
+            files,
         }
     }
 }
@@ -112,13 +129,15 @@ impl ObjectChange for Difference {
     }
 
     fn to_step(&self, verb: Verb, view: View<'_>) -> Step {
-        let show = |stored: &StoredObject| view.show(self.kind, &self.name, stored).spec;
+        let show = |stored: &StoredObject| view.fields(self.kind, stored);
+        let docs = [&self.before, &self.after].map(|stored| doc_of(stored.as_ref()));
         Step {
             verb,
             kind: self.kind,
             name: self.name.clone(),
             before: self.before.as_ref().map(show),
             after: self.after.as_ref().map(show),
+            files: file_lists::compare(view.config, self.kind, &self.name, docs),
         }
     }
 }
@@ -141,7 +160,12 @@ pub(super) fn add_one(
         (Some(_), Some(_)) => Verb::Update,
         (None, Some(_)) => Verb::Create,
     };
-    let before = before.map(|stored| view.show(kind, &name, stored).spec);
+    let doc = after
+        .as_ref()
+        .filter(|_| kind.has_files())
+        .map(document::canonical);
+    let files = file_lists::compare(view.config, kind, &name, [doc_of(before), doc.as_deref()]);
+    let before = before.map(|stored| view.fields(kind, stored));
     applied.counts = Counts::from_iter([verb]);
     applied.steps = vec![Step {
         verb,
@@ -149,6 +173,7 @@ pub(super) fn add_one(
         name,
         before,
         after,
+        files,
     }];
 }
 

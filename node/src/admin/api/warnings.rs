@@ -15,12 +15,14 @@ pub(super) const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes or expressions, or that
 /// policies need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    const KINDS: [Kind; 12] = [
+    const KINDS: [Kind; 14] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
         Kind::Policy,
         Kind::Schema,
+        Kind::RuleSet,
+        Kind::Site,
         Kind::Requirement,
         Kind::Group,
         Kind::Secret,

@@ -563,8 +563,8 @@ fn check_edit(
     check_policy_types(node, cluster, &edit.ops)?;
     check_served_files(node, cluster, call, edit)?;
     if options.confirm_within.is_some() {
-        history::check_reversible("confirm_within", &edit.ops)?;
         let config = node.config.borrow().clone();
+        history::check_reversible("confirm_within", &config, &edit.ops)?;
         guard::check_takes_effect("confirm_within", &config, &edit.ops)?;
     }
     Ok(())

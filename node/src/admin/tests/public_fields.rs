@@ -17,7 +17,8 @@ const PUBLIC: &str = "action address addresses[] after after[] aliases[] allow[]
                       scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \
                       time_zone ttl.* types[] url zone controller datacenter kubernetes.kind \
                       listeners[].hostname listeners[].namespace port registered[] namespaces[] \
-                      owns[] targets[]";
+                      owns[] targets[] schema.from rule_set.from site.from site.assets \
+                      site.fallback";
 
 /// The ends of the paths of fields of which viewers see nothing. All others need an `x-text`.
 const CREDENTIALS: &str = "add.* exact headers.* parameters.* query.* refusal.body regex \

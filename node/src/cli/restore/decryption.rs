@@ -6,9 +6,13 @@ use std::{
     io::{self, BufReader, Cursor, Read},
     path::{Path, PathBuf},
     rc::Rc,
+    sync::OnceLock,
 };
 
-use age::{DecryptError, Decryptor, Identity, IdentityFile, secrecy::SecretString};
+use age::{
+    DecryptError, Decryptor, Identity, IdentityFile,
+    secrecy::{ExposeSecret, SecretString},
+};
 use anyhow::{Context, bail};
 use base::secret::{self, Form};
 
@@ -31,6 +35,9 @@ pub(crate) struct Key {
     /// The file with the private key (made by `age-keygen`) that opens an encrypted backup
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// The text of that file. It can be a pipe, and each chunk beside a backup needs the key again.
+    #[arg(skip)]
+    identity_text: OnceLock<SecretString>,
 }
 
 impl Key {
@@ -137,8 +144,14 @@ impl Key {
         };
 
         let context = || format!("can't read the private key in {}", path.display());
-        let text = secret::read_file(path, Form::Text).with_context(context)?;
-        IdentityFile::from_buffer(text.as_bytes())
+        let text = match self.identity_text.get() {
+            Some(text) => text,
+            None => {
+                let text = secret::read_file(path, Form::Text).with_context(context)?;
+                self.identity_text.get_or_init(|| text.into())
+            }
+        };
+        IdentityFile::from_buffer(text.expose_secret().as_bytes())
             .with_context(context)?
             .into_identities()
             .map_err(|error| anyhow::anyhow!("{}: {error}", context()))
@@ -188,6 +201,7 @@ mod tests {
     fn a_hostile_header_takes_neither_much_memory_nor_much_work() {
         let passphrase = file(b"secret\n");
         let key = Key {
+            identity_text: OnceLock::new(),
             passphrase_file: Some(passphrase.path().to_owned()),
             identity: None,
         };
@@ -228,6 +242,7 @@ mod tests {
             assert_eq!(read, content);
         }
         let key = Key {
+            identity_text: OnceLock::new(),
             identity: Some(PathBuf::from("key")),
             passphrase_file: None,
         };
@@ -238,6 +253,7 @@ mod tests {
     fn the_limits_are_64_kib_of_header_and_a_work_factor_of_20() {
         let passphrase = file(b"secret\n");
         let key = Key {
+            identity_text: OnceLock::new(),
             passphrase_file: Some(passphrase.path().to_owned()),
             identity: None,
         };
@@ -267,6 +283,7 @@ mod tests {
         let wrong =
             file(b"AGE-SECRET-KEY-15RA9JZTPRC8WR8MTL5TC47PLLYP7EN9GND4ECMT82UC8LXRV3S3SVS6ECE");
         let key = |identity: &tempfile::NamedTempFile| Key {
+            identity_text: OnceLock::new(),
             passphrase_file: None,
             identity: Some(identity.path().to_owned()),
         };

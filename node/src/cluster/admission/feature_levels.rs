@@ -1,7 +1,7 @@
 //! The feature level that a change needs (docs/design/consensus.md#giving-a-change-its-level).
 
 use model::{
-    Config, FileSet, Kind, Name, Op,
+    Config, Kind, Name, Op, PolicyFiles,
     api::ProblemKind,
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
@@ -22,7 +22,7 @@ pub(super) fn config_change_level(marks: &Marks, ops: &[Op]) -> FeatureLevel {
 
 /// True if the operation puts a value that level 3 can parse, but refuses or misreads.
 fn passes_looser_check(op: &Op) -> bool {
-    let Op::Put { kind, doc, .. } = op else {
+    let Op::Put { kind, name, doc } = op else {
         return false;
     };
     match kind {
@@ -33,7 +33,7 @@ fn passes_looser_check(op: &Op) -> bool {
         }
         Kind::Policy => serde_json::from_slice::<Value>(doc)
             .is_ok_and(|policy| names_authorization(&policy["in"])),
-        Kind::Schema => serde_json::from_slice(doc).is_ok_and(|set| has_lookahead(&set)),
+        Kind::Schema => serde_json::from_slice(doc).is_ok_and(|files| has_lookahead(name, &files)),
         _ => false,
     }
 }
@@ -44,7 +44,7 @@ pub(super) fn checks_stored_lookahead(config: &Config, ops: &[Op]) -> bool {
     let mut schemas = ops.iter().filter_map(schema_for_responses);
     schemas.any(|name| {
         let stored = config.schemas.get(&name);
-        stored.is_some_and(|stored| has_lookahead(&stored.spec))
+        stored.is_some_and(|stored| has_lookahead(&name, &stored.spec))
     })
 }
 
@@ -65,9 +65,11 @@ fn schema_for_responses(op: &Op) -> Option<Name> {
     Name::new(policy["schema"].as_str()?).ok()
 }
 
-/// True if a description may have a pattern that begins with a lookahead.
-fn has_lookahead(set: &FileSet) -> bool {
-    let files = gateway_proxy::unpack(set).unwrap_or_default();
+/// True if a packed description may have a pattern that begins with a lookahead.
+fn has_lookahead(name: &Name, files: &PolicyFiles) -> bool {
+    let files = Config::default()
+        .read_texts(name, files)
+        .unwrap_or_default();
     files
         .values()
         .any(|text| text.contains("^(?=") || text.contains("^(?!"))
@@ -167,7 +169,7 @@ mod tests {
         let marks = Marks::new(&[]);
         for (pattern, level) in [("^(?:a)b", 3), ("^(?=a)b", 4), ("^(?!a)b", 4)] {
             let schema = json!({"pattern": pattern}).to_string();
-            let set = gateway_proxy::pack(&[("a.json".to_owned(), schema)].into()).unwrap();
+            let set = PolicyFiles::pack(&[("a.json".to_owned(), schema)].into()).unwrap();
             let put = Op::Put {
                 kind: Kind::Schema,
                 name: Name::new("a").unwrap(),
@@ -191,7 +193,7 @@ mod tests {
             ("^(?:a)b", true, false),
         ] {
             let schema = json!({"pattern": pattern}).to_string();
-            let set = gateway_proxy::pack(&[("a.json".to_owned(), schema)].into()).unwrap();
+            let set = PolicyFiles::pack(&[("a.json".to_owned(), schema)].into()).unwrap();
             let mut config = Config::default();
             config.apply(&Change {
                 base: config.revision,

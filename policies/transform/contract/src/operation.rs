@@ -111,7 +111,7 @@ impl Operation {
     }
 
     /// True if a short check finds that a path variable is invalid.
-    fn refuses_path(&self) -> bool {
+    pub fn refuses_path(&self) -> bool {
         let violations = self.check_head(None, &HeaderMap::new(), &Brief);
         violations
             .iter()

@@ -54,6 +54,13 @@ pub(super) fn collect(schema: &Schema, base: &str) -> Addresses {
 }
 
 impl Transcode {
+    /// True if a request with this method and path can be a gRPC call that passes.
+    pub(super) fn may_be_grpc_call(&self, method: &Method, path: &str) -> bool {
+        self.allows_grpc
+            && *method == Method::POST
+            && (self.addresses.contains_key(path) || STANDARD_METHODS.contains(&path))
+    }
+
     /// Decides whether a gRPC call may pass unchanged.
     pub(super) fn check_grpc_call(&self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
         let denied = |text: &'static str| Err(Refusal::new(Code::Denied, Reason::RuleDenied, text));

@@ -1,7 +1,7 @@
-use model::{Change, Config, FileSet, Kind, Op, document};
+use model::{Change, Config, Kind, Op, PolicyFiles, document, files::Holder};
 use policy::{
     Reason,
-    host::{CompileResult, Compiler, pack},
+    host::{CompileResult, Compiler},
 };
 use testkit::run;
 
@@ -22,13 +22,16 @@ fn compiled(files: &[(&str, &str)], fields: &str) -> CompileResult {
         .iter()
         .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
         .collect();
-    compiled_set(&pack(&files).unwrap(), fields)
+    compiled_set(&PolicyFiles::pack(&files).unwrap(), fields)
 }
 
-fn compiled_set(set: &FileSet, fields: &str) -> CompileResult {
+fn compiled_set(set: &PolicyFiles, fields: &str) -> CompileResult {
+    compiled_in(Config::default(), set, fields)
+}
+
+fn compiled_in(mut config: Config, set: &PolicyFiles, fields: &str) -> CompileResult {
     let name = |name| Name::new(name).unwrap();
     let doc = document::canonical(&json!(set));
-    let mut config = Config::default();
     let ops = vec![Op::Put {
         kind: Kind::Schema,
         name: name("shop"),
@@ -66,6 +69,27 @@ fn requests_must_match_the_description() {
         }
         assert_eq!(run(&shadow, |exchange| exchange.path = path), Ok(()));
     }
+}
+
+#[test]
+fn a_description_is_read_by_its_digest() {
+    let mut config = Config::default();
+    let files = [("shop.yaml", DOCUMENT.as_bytes())];
+    let digest = config.contents.assume_files(&Holder(None), files).unwrap();
+    let schema = PolicyFiles {
+        digest: Some(digest),
+        ..PolicyFiles::default()
+    };
+
+    let policy = compiled_in(config, &schema, "").unwrap();
+    assert_eq!(run(&policy, |exchange| exchange.path = "/orders/7"), Ok(()));
+    assert!(run(&policy, |exchange| exchange.path = "/customers").is_err());
+
+    let found = compiled_set(&schema, "").unwrap_err();
+    assert!(
+        found[0].message.contains("no files with this digest"),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -120,7 +144,7 @@ fn unusable_descriptions_are_reported() {
 fn requests_for_operations_that_are_left_out_are_refused() {
     let document =
         "openapi: 3.1.0\npaths: {'/{name}': {get: {}}, /admin: {get: {parameters: [{in: body}]}}}";
-    let set = pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let set = PolicyFiles::pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let found = compiled_set(&set, "").unwrap_err();
     assert!(
         found
@@ -130,7 +154,7 @@ fn requests_for_operations_that_are_left_out_are_refused() {
     );
 
     let policy = compiled_set(
-        &FileSet {
+        &PolicyFiles {
             skip_unsupported: true,
             ..set
         },

@@ -8,6 +8,7 @@ use model::{
     Code, Config, Kind, Name, NodeId, Revision, Visibility,
     cluster::{Cluster, ClusterChange, Role},
     feature::FeatureLevel,
+    files::ContentsChange,
 };
 
 use super::{Job, Proposal};
@@ -392,6 +393,8 @@ impl ProjectedState<'_> {
             Command::Cluster(ClusterChange::DeleteAdminToken { id }) => {
                 self.deleted_tokens.push(id.clone());
             }
+            Command::Contents(_, ContentsChange::Drop { .. }) => {}
+            Command::Contents(holder, _) => self.check_upload(holder)?,
             _ => {}
         }
         Ok(request.clone())

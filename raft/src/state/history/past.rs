@@ -358,7 +358,11 @@ impl Past {
         }
 
         let mut versions = self.versions_at(Some(owner), revision);
-        versions.retain(|(kind, _), _| !keep.contains(kind));
+        let predates_migration = Some(revision) < self.history.head.packed_until;
+        versions.retain(|(kind, _), _| {
+            let is_unknown = predates_migration && kind.has_texts();
+            !keep.contains(kind) && !is_unknown
+        });
         self.restore(owner, versions)
     }
 

@@ -4,6 +4,7 @@ use super::{Experiment, PREFIX};
 use crate::{
     metrics::{Metric, Metrics, quantile},
     quotas::read_usage,
+    releases::Releases,
 };
 use phalanx_tests::{
     Member,
@@ -44,6 +45,7 @@ impl Experiment {
         let elapsed = self.recording.elapsed();
         let began = std::time::Instant::now() - elapsed;
         let mut history = self.recording.stop();
+        let mut released = self.releases.map(Releases::stop).unwrap_or_default();
         let reports = self.watch.stop();
         let status = |member: &Member| member.admin.status();
         let is_member = |member: &Member| {
@@ -53,6 +55,7 @@ impl Experiment {
         let members: Vec<Member> = self.nodes.members().into_iter().filter(is_member).collect();
         let keys = self.keys.stop(&members);
         history.operations.extend(keys.operations);
+        history.operations.append(&mut released.operations);
         history
             .operations
             .sort_by_key(|operation| (operation.called_us, operation.returned_us));
@@ -61,6 +64,7 @@ impl Experiment {
             .iter()
             .map(|member| watch::last_read(member, began, PREFIX))
             .collect();
+        let lost_files = released.check(&members);
         let restored = members
             .first()
             .map(|member| back_up_and_restore(&member.admin));
@@ -112,7 +116,8 @@ impl Experiment {
             );
         }
 
-        let violations = observed.violations();
+        let mut violations = observed.violations();
+        violations.extend(lost_files);
         RunResult {
             metrics,
             observed,

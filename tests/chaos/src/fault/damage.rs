@@ -82,6 +82,10 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
     experiment.begin_impairment(follower, Impairment::Down);
     experiment.nodes.kill(&[follower]);
     for path in files(&data).expect("read the data directory") {
+        // A start does not verify the chunks of sites, and each release adds more of them.
+        if path.starts_with(data.join("files")) {
+            continue;
+        }
         // An earlier start may have removed the file.
         let Ok(original) = fs::read(&path) else {
             continue;

@@ -53,16 +53,18 @@ pub(super) fn fuzz(data: &[u8]) {
         "applying the document a second time changes something"
     );
 
+    // An export has no empty sections.
+    let read_objects = |text: &str| Document::read(text).map(|read| read.objects);
     let exported = Document::export(&config, model::Owner::Platform);
     assert_eq!(
-        Document::read(&exported.to_string()).as_ref(),
-        Ok(&document),
+        read_objects(&exported.to_string()),
+        Ok(document.objects.clone()),
         "as JSON"
     );
     let yaml = yaml::to_string(&exported).expect("a document can be written as YAML");
     assert_eq!(
-        Document::read(&yaml).as_ref(),
-        Ok(&document),
+        read_objects(&yaml),
+        Ok(document.objects.clone()),
         "as YAML:\n{yaml}"
     );
 

@@ -11,7 +11,11 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Cluster, Node, until, until_true};
+use phalanx_tests::{
+    Cluster, Node,
+    folders::{list_files, noise, write_file},
+    until, until_true,
+};
 use serde_json::{Value, json};
 
 /// Two key pairs of `age-keygen`.
@@ -372,6 +376,47 @@ fn wait_for_backup_with(node: &Node, folder: &Path, key: &Path, text: &str) {
             .contains(text)
             .then_some(())
     });
+}
+
+#[test]
+#[ignore = "encrypts and reads 17 MiB: run `cargo xtask test`"]
+fn scheduled_backups_share_large_files_in_a_folder_that_a_restore_needs() {
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let [backups, site, key] = ["backups", "site", "key"].map(|name| dir.path().join(name));
+    fs::create_dir(&backups).unwrap();
+    fs::write(&key, KEYS[0].1).unwrap();
+    write_file(&site.join("video.bin"), noise(1, 17 << 20));
+    let socket = cluster.admin(0).socket().display().to_string();
+    cluster.gwctl(&[
+        "--socket",
+        &socket,
+        "site",
+        "set",
+        "a",
+        site.to_str().unwrap(),
+    ]);
+
+    schedule(&mut cluster.nodes[0], &backups, "1s");
+    wait_for_two_backups(&cluster, &backups, "");
+    assert!(cluster.nodes[0].stop().success());
+    let sizes = list_files(&backups)
+        .into_iter()
+        .map(|file| fs::metadata(file).unwrap().len());
+    assert_eq!(sizes.sum::<u64>() >> 20, 17);
+
+    let newest = list_backups(&backups, "").pop().unwrap();
+    let with_key = ["--identity", key.to_str().unwrap()];
+    let (is_valid, text) = check(&cluster.nodes[0], &newest, &with_key);
+    assert!(is_valid, "{text}");
+
+    let alone = dir.path().join("alone.age");
+    fs::copy(&newest, &alone).unwrap();
+    let (is_valid, text) = check(&cluster.nodes[0], &alone, &with_key);
+    assert!(
+        !is_valid && text.contains("copy it from backup_dir"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod commits;
 mod files;
 mod interface;
 mod kinds;
+mod packed;
 mod pem;
 mod removed;
 mod schemas;

@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("backup-keys", &[]),
     ("yaml", &[]),
     ("model", &["base", "yaml"]),
-    ("model-files", &["base", "model", "yaml"]),
+    ("model-files", &["base", "model", "waf-engine", "yaml"]),
     ("kubernetes", &["base", "model"]),
     ("cache-engine", &["base"]),
     ("limits", &["base"]),

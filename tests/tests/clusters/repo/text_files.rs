@@ -22,9 +22,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "ctl/src/command/import/files.rs",
         "skips missing files, then decodes",
     ),
+    ("model/files/src/local", "unpacks an archive, then decodes"),
     (
-        "ctl/src/command/rule_set.rs",
-        "unpacks an archive, then decodes",
+        "model/files/src/local.rs",
+        "reads the binary files of a site",
     ),
     (
         "ctl/src/command/import.rs",

@@ -2,6 +2,7 @@
 
 mod diagnosis;
 mod failover;
+mod files;
 mod leaks;
 mod recipe;
 mod refusals;

@@ -5,7 +5,7 @@ use std::{
     os::unix::net::UnixStream,
 };
 
-use phalanx_tests::{Cluster, Origin, http, until_true};
+use phalanx_tests::{Cluster, Origin, folders::write_file, http, until_true};
 use serde_json::{Value, json};
 
 /// Stands in each value that viewers must not see. No name in this file shows that its value is
@@ -103,6 +103,25 @@ fn document(origin: &Origin) -> Value {
     })
 }
 
+/// Stores the site `app`, whose file has the marker. Viewers can't get its chunks.
+fn add_site(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("app");
+    write_file(&folder.join("index.html"), MARKER);
+    let socket = admin.socket().to_str().unwrap();
+    let folder = folder.to_str().unwrap();
+    cluster.gwctl(&["--socket", socket, "site", "set", "app", folder]);
+
+    let target = "/v1/files/sites/app";
+    let listed = admin.must("GET", target, &Value::Null);
+    let chunks = json!({"digests": listed["files"]["index.html"]["chunks"]});
+    for (role, status) in [("operator", 200), ("viewer", 403)] {
+        let answer = admin.ask_with("POST", target, &[("x-phalanx-role", role)], &chunks);
+        assert_eq!(answer.unwrap().status, status, "{role}");
+    }
+}
+
 /// Sends requests with the marker in the query, the headers and the body. Returns the id of an
 /// attack.
 fn send_requests(cluster: &Cluster) -> String {
@@ -159,6 +178,7 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
         (_, "/v1/traffic") => with(&["by=route", "by=path", "by=consumer", "by=target", "by=code"]),
         (_, "/v1/traffic/compare") => with(&["revision=2"]),
         (_, "/v1/secrets/{name}") => vec![named("stored")],
+        (_, "/v1/sites/{name}" | "/v1/files/sites/{name}") => vec![named("app")],
         ("GET", _) if path.ends_with("/{name}") => {
             let objects = document[path.split('/').nth(2).unwrap()].as_object();
             objects
@@ -184,6 +204,7 @@ fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
         "/v1/apply?wait=all",
         &json!({"document": document.to_string()}),
     );
+    add_site(&cluster);
     let trial = json!({"method": "GET", "url": "http://a/?hush", "document": r#"{"version": 1}"#});
     admin.must("POST", "/v1/explain", &trial);
 

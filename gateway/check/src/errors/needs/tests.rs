@@ -115,8 +115,7 @@ fn config(more: &[Value]) -> Config {
     });
     let mut config = Config::default();
     let files =
-        gateway_core::support::packed::pack(&[("a.proto".to_owned(), proto.to_owned())].into())
-            .unwrap();
+        model::PolicyFiles::pack(&[("a.proto".to_owned(), proto.to_owned())].into()).unwrap();
     let doc = model::document::canonical(&json!(files));
     let ops = vec![Op::Put {
         kind: Kind::Schema,

@@ -140,17 +140,17 @@ impl std::fmt::Debug for Pattern {
 pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
-    fn below(&mut self, end: usize) -> usize {
+    pub(super) fn below(&mut self, end: usize) -> usize {
         self.0 = mix_bits(self.0.wrapping_add(0x9e37_79b9_7f4a_7c15));
         scaled(self.0, end as u64).try_into().unwrap()
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 
     /// Returns one of the choices in a third of the calls.
-    fn maybe<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
+    pub(super) fn maybe<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
         (self.below(3) == 0).then(|| self.pick(choices))
     }
 }

@@ -127,7 +127,8 @@ fn gateway(upstream: Value) -> TestGateway {
 fn gateway_with(mut settings: gateway_proxy::Settings, mut upstream: Value) -> TestGateway {
     settings.options.http2_plain = true;
     upstream["protocol"] = json!("http2");
-    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files =
+        model::PolicyFiles::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     start(
         settings,
         &[

@@ -238,7 +238,7 @@ async fn http2_clients_get_an_http2_response() {
     let document =
         "openapi: 3.1.0\npaths:\n  /chat: {get: {responses: {'101': {description: Open}}}}";
     let files =
-        gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+        model::PolicyFiles::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (Kind::Upstream, "u", target.upstream()),

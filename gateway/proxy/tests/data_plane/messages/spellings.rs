@@ -221,7 +221,7 @@ async fn validate_leaves_no_unchecked_spelling_of_a_header_or_cookie() {
         {name: api-version, in: header}, {name: api_version, in: header},
         {name: page_size, in: cookie, schema: {type: integer}}]}}}";
     let files =
-        gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
+        model::PolicyFiles::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "shop", serde_json::to_value(files).unwrap()),
         (

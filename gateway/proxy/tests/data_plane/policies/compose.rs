@@ -720,7 +720,7 @@ paths:
         "f": post("{'other': 1}"),
     });
     let files =
-        gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
+        model::PolicyFiles::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let gateway = start(
         settings(),
         &[

@@ -68,7 +68,7 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
     let target = Origin::with_body("hello").await;
     let upstream = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
     let files = |name: &str, text: &str| {
-        json!(gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into()).unwrap())
+        json!(model::PolicyFiles::pack(&[(name.to_owned(), text.to_owned())].into()).unwrap())
     };
     let policies = refusing_policies();
     for is_shadow in [false, true] {

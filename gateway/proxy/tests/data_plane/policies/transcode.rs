@@ -117,7 +117,8 @@ async fn gateway(policy: Value) -> TestGateway {
 
 async fn gateway_with(mut settings: gateway_proxy::Settings, policy: Value) -> TestGateway {
     settings.options.http2_plain = true;
-    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files =
+        model::PolicyFiles::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let address = server().await.to_string();
     start(
         settings,
@@ -390,7 +391,7 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
     let kind = "content-type: application/json\r\n";
     for (named, sent) in [("is_admin", "isAdmin"), ("isAdmin", "is_admin")] {
         let schema = json!({"type": "object", "properties": {named: {"const": false}}}).to_string();
-        let files = gateway_proxy::pack(&[("item.json".to_owned(), schema)].into()).unwrap();
+        let files = model::PolicyFiles::pack(&[("item.json".to_owned(), schema)].into()).unwrap();
         let edit = json!({"type": "transform", "request": {"edit": {"remove": [named]}}});
         let body = json!({sent: true}).to_string();
         gateway
@@ -422,7 +423,8 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
 
 #[test]
 fn a_rule_that_clients_can_bypass_is_refused_unless_it_is_stored() {
-    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files =
+        model::PolicyFiles::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let upstream = json!({"protocol": "http2", "targets": [{"address": "10.0.0.1:80"}]});
     let deny = |when: &str| json!({"type": "authorize", "deny": [{"when": when}]});
     let hide = json!({"type": "transform", "response": {"edit": {"remove": ["price"]}}});
@@ -467,9 +469,10 @@ fn a_rule_that_clients_can_bypass_is_refused_unless_it_is_stored() {
 
 #[test]
 fn a_change_warns_of_rules_that_clients_can_bypass() {
-    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files =
+        model::PolicyFiles::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let renamed = PROTO.replace("is_admin = 5", r#"is_admin = 5 [json_name = "root"]"#);
-    let renamed = gateway_proxy::pack(&[("shop.proto".to_owned(), renamed)].into()).unwrap();
+    let renamed = model::PolicyFiles::pack(&[("shop.proto".to_owned(), renamed)].into()).unwrap();
     let when = json!({"when": "body.isAdmin", "headers": {"set": {"x-review": "1"}}});
     let config = with(
         &Config::default(),

@@ -32,7 +32,7 @@ async fn gateway(policies: &[&str]) -> (TestGateway, Origin) {
     })
     .await;
     let files =
-        gateway_proxy::pack(&[("api.yaml".to_owned(), DOCUMENT.to_owned())].into()).unwrap();
+        model::PolicyFiles::pack(&[("api.yaml".to_owned(), DOCUMENT.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (
@@ -124,7 +124,8 @@ async fn a_body_passes_only_if_the_target_reads_it_in_the_checked_format() {
         ),
     ] {
         let files =
-            gateway_proxy::pack(&[("api.json".to_owned(), document.to_string())].into()).unwrap();
+            model::PolicyFiles::pack(&[("api.json".to_owned(), document.to_string())].into())
+                .unwrap();
         let objects = [
             (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
             (
@@ -172,7 +173,7 @@ paths:
       requestBody: {content: {application/json: {schema: {type: object}}, '*/*': {}}}
 ";
     let files =
-        gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+        model::PolicyFiles::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (

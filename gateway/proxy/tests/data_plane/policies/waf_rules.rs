@@ -33,7 +33,8 @@ SecRule TX:OUTBOUND_ANOMALY_SCORE_PL1 "@ge %{tx.outbound_anomaly_score_threshold
 
 fn rule_set(rules: &str) -> Value {
     json!(
-        gateway_proxy::pack(&BTreeMap::from([("own.conf".to_owned(), rules.to_owned())])).unwrap()
+        model::PolicyFiles::pack(&BTreeMap::from([("own.conf".to_owned(), rules.to_owned())]))
+            .unwrap()
     )
 }
 

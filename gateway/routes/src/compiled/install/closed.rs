@@ -75,6 +75,9 @@ impl CompiledConfig {
                 Kind::Upstream if let Some(entry) = config.upstreams.get(name) => {
                     self.install_upstream(name, &entry.spec);
                 }
+                Kind::Site if let Some(entry) = config.sites.get(name) => {
+                    self.install_site(name, &entry.spec, config);
+                }
                 Kind::TcpRoute if let Some(entry) = config.tcp_routes.get(name) => {
                     self.check_tcp_route(name, &entry.spec, config);
                 }
@@ -162,6 +165,7 @@ fn can_be_left_out(kind: Kind) -> bool {
         | Kind::Secret
         | Kind::Schema
         | Kind::RuleSet
+        | Kind::Site
         | Kind::Sink
         | Kind::FloatingIp
         | Kind::Sso

@@ -226,6 +226,12 @@ pub fn compile_route(
     if !missing.is_empty() {
         return Err(missing);
     }
+    if let Some(site) = route.site()
+        && !config.sites.contains_key(site)
+    {
+        let path = format!("routes.{name}.site");
+        return Err(vec![Violation::missing_object(path, Kind::Site, site)]);
+    }
 
     route.share_names(|name| {
         let (stored, _) = config.upstreams.get_key_value(name)?;

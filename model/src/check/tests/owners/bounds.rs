@@ -182,7 +182,7 @@ fn a_team_keeps_the_objects_in_uses_that_its_policies_name() {
 }
 
 #[test]
-fn a_team_can_have_exactly_eight_kinds() {
+fn a_team_can_have_exactly_nine_kinds() {
     let mut open = Vec::new();
     for kind in Kind::ALL {
         let paths = out_of_bounds(&[], put(kind, "pay.x", &json!({})));
@@ -193,7 +193,7 @@ fn a_team_can_have_exactly_eight_kinds() {
     open.sort_unstable();
     assert_eq!(
         open.join(" "),
-        "consumers groups keys policies routes schemas secrets upstreams"
+        "consumers groups keys policies routes schemas secrets sites upstreams"
     );
 
     let document = Document::read(r#"{"version": 1, "teams": {"pay.x": {}}}"#).unwrap();
@@ -348,7 +348,8 @@ fn an_object_of_any_kind_keeps_its_team_from_being_deleted() {
         (Kind::Consumer, json!({})),
         (Kind::Group, json!({})),
         (Kind::Secret, json!({"value": "x"})),
-        (Kind::Schema, json!({"packed": ""})),
+        (Kind::Schema, json!({})),
+        (Kind::Site, json!({})),
     ] {
         for (name, violations) in [("idle.x", 1), ("idler.x", 0)] {
             let config = with_owners().with_ops(&[put(kind, name, &spec)]);
@@ -365,7 +366,6 @@ fn each_small_kind_has_a_maximum_number_of_objects() {
         (Kind::Sink, 16, json!({"type": "syslog", "upstream": "u"})),
         (Kind::Sso, 32, sso),
         (Kind::Registry, 32, json!({"type": "consul"})),
-        (Kind::RuleSet, 64, json!({"packed": ""})),
         (Kind::FloatingIp, 64, json!({"ip": "192.0.2.1"})),
         (Kind::Requirement, 128, json!({"policies": ["p"]})),
     ] {

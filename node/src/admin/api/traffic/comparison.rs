@@ -78,12 +78,19 @@ pub(super) async fn compare(
         cluster,
         past: &config_history,
         visibility,
-        change: analyze(&node, cluster, &config_history, Revision(revision)).await,
+        change: analyze(
+            &node,
+            cluster,
+            &config_history,
+            Revision(revision),
+            &unresponsive,
+        )
+        .await,
     };
     let mut windows = Windows::around(installed_s);
     let mut outcome = comparer.compare(&windows, &unresponsive).await;
 
-    let rivals = comparer.find_rivals(&windows, &outcome.harms).await;
+    let rivals = comparer.find_rivals(&windows, &outcome).await;
     for (rival, at_s) in &rivals {
         windows.exclude(*rival, *at_s);
     }
@@ -177,12 +184,13 @@ impl Comparer<'_> {
     async fn find_rivals(
         &self,
         windows: &Windows,
-        harms: &BTreeMap<String, Harm>,
+        Outcome { harms, silent, .. }: &Outcome,
     ) -> Vec<(Revision, u64)> {
         let Some(change) = &self.change else {
             return Vec::new();
         };
-        let (mut earlier, mut later) = (Vec::new(), Vec::new());
+        let mut earlier = Vec::new();
+        let mut later = Vec::new();
         for event in self.past.history.events() {
             let at_s = event.at_ms / 1_000;
             // A new key changes no response, and an import creates thousands.
@@ -210,7 +218,7 @@ impl Comparer<'_> {
             let other = if harms.is_empty() {
                 change_of(self.past, revision)
             } else {
-                analyze(self.node, self.cluster, self.past, revision).await
+                analyze(self.node, self.cluster, self.past, revision, silent).await
             };
             let Some(other) = other else { continue };
             let mut harmed = harms.iter();
@@ -260,10 +268,11 @@ async fn analyze(
     cluster: &ClusterHandle,
     past: &Past,
     revision: Revision,
+    silent: &[NodeId],
 ) -> Option<Change> {
     let mut change = change_of(past, revision)?;
     if change.affects_routing() {
-        let moves = find_moves(node, cluster, past, revision).await;
+        let moves = find_moves(node, cluster, past, revision, silent).await;
         change.moves = moves.unwrap_or_default();
     }
     Some(change)
@@ -275,10 +284,14 @@ async fn find_moves(
     cluster: &ClusterHandle,
     past: &Past,
     revision: Revision,
+    silent: &[NodeId],
 ) -> Option<Moves> {
     let sides = Sides::new(past, revision)?;
     let query = GetRecentRequests(MatchedNames::new(&[&sides.before, &sides.after]));
-    let answers = cluster.ask_within(&query, ANSWER_TIMEOUT).await.answers;
+    let answers = cluster
+        .ask_except(&query, ANSWER_TIMEOUT, silent)
+        .await
+        .answers;
     let mut requests: Vec<_> = answers.into_values().flatten().collect();
     requests.retain(|request| request.is_since(sides.at_s));
 

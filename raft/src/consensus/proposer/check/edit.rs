@@ -4,7 +4,11 @@
 //! A *tentative* edit opens such a change. A *controller* is an automated author that owns some
 //! objects.
 
-use model::{Change, Code, Config, Kind, Op, Owner, Revision, cluster::ConfigFreeze};
+use model::{
+    Change, Code, Config, Kind, Op, Owner, Revision,
+    cluster::ConfigFreeze,
+    files::{FILES_LEVEL, Holder},
+};
 
 use super::{ProjectedState, catch_panic};
 use crate::{
@@ -118,14 +122,31 @@ impl ProjectedState<'_> {
 
     /// Fails if the config is frozen, unless the edit reverts the open change or revokes access.
     fn check_freeze(&self, edit: &Edit) -> Result<(), Error> {
+        if self.cluster.freeze.is_none()
+            || edit.reverts_unconfirmed.is_some()
+            || self.only_revokes_access(edit)
+        {
+            return Ok(());
+        }
+        self.check_not_frozen(edit.sender())
+    }
+
+    /// Fails if an upload could only lead to a refused change, but would have lasting effects: it
+    /// can evict old versions, and raise the feature level.
+    pub(super) fn check_upload(&self, holder: &Holder) -> Result<(), Error> {
+        self.check_not_frozen(Owner::from_team(holder.0.as_ref()))?;
+        if self.waiting.is_some() && self.cluster.feature_level.level < FILES_LEVEL {
+            let reason = "a change is still open: upload the files when it has ended";
+            return Err(Error::Unconfirmed(reason.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn check_not_frozen(&self, sender: Owner<'_>) -> Result<(), Error> {
         let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze else {
             return Ok(());
         };
-        if edit.reverts_unconfirmed.is_some() || self.only_revokes_access(edit) {
-            return Ok(());
-        }
-
-        let advice = match edit.sender() {
+        let advice = match sender {
             Owner::Team(_) => "Try again later, or ask the platform",
             _ => "To allow changes again: gwctl cluster unfreeze",
         };
@@ -312,7 +333,7 @@ impl ProjectedState<'_> {
 fn has_effect(edit: &Edit, before: &Config, after: &Config) -> bool {
     edit.ops
         .iter()
+        .filter(|op| before.keeps_history_of(op))
         .map(Op::target)
-        .filter(|(kind, _)| kind.is_in_documents())
         .any(|(kind, name)| before.get(kind, name) != after.get(kind, name))
 }

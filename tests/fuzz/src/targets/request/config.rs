@@ -39,7 +39,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
 fn create_other_objects() -> [(Kind, &'static str, Value); 8] {
     let files = |name: &str, text: &str| {
         json!(
-            gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into())
+            model::PolicyFiles::pack(&[(name.to_owned(), text.to_owned())].into())
                 .expect("the file is small")
         )
     };

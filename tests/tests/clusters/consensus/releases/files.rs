@@ -79,6 +79,19 @@ fn check_spool(recorded: &Recorded) {
     });
 }
 
+/// Checks the assets of the current version of a site, and those of the version before it.
+fn check_site(recorded: &Recorded) {
+    // Version 0.4.0 had no sites.
+    if recorded.expected["config"]["sites"].is_null() {
+        return;
+    }
+    for release in [1, 2] {
+        let path = format!("/assets/app-{release}.js");
+        let answer = http::get(recorded.node.proxy, &path, &[("host", "app.example")]).unwrap();
+        assert_eq!(answer.body, format!("script {release}").into_bytes());
+    }
+}
+
 #[test]
 fn a_node_continues_with_the_files_of_each_release() {
     for dir in unpack_all("files") {
@@ -89,6 +102,7 @@ fn a_node_continues_with_the_files_of_each_release() {
         check_dns_answers(&recorded);
         check_statistics(&recorded);
         check_spool(&recorded);
+        check_site(&recorded);
 
         let contexts = recorded.gwctl.must("context list");
         assert!(contexts.contains("serve"), "{contexts}");

@@ -234,7 +234,11 @@ impl Walk<'_> {
             .into_iter()
             .flat_map(|word| items(&schema[word]))
         {
-            self.visit(path, alternative, level);
+            // A further alternative, such as a new action of a route, has the level of its field.
+            let fields =
+                items(&alternative["required"]).map(|name| &schema["properties"][text(name)]);
+            let marks = fields.filter_map(|field| field["x-level"].as_u64());
+            self.visit(path, alternative, marks.fold(level, u64::max));
         }
 
         // The fields of a policy depend on its type.

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use phalanx_tests::folders::list_files;
+
 use super::unpack_all;
 
 const ADVICE: &str = "record them as tests/releases/README.md describes";
@@ -16,20 +18,6 @@ const SOURCES: [&str; 3] = ["node/src", "raft/src", "lib/journal/src"];
 
 /// The names in these sources that belong to no stored file.
 const NOT_STORED: [&str; 3] = ["admin.sock", "greeter.proto", "simulated/log"];
-
-/// Returns the regular files in a folder and its subfolders.
-fn list_files(folder: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            files.extend(list_files(&path));
-        } else if path.is_file() {
-            files.push(path);
-        }
-    }
-    files
-}
 
 /// Returns the kinds of the files in a data directory. A kind is a path with `*` for a number or a
 /// digest, such as `log/*.log`.

@@ -3,6 +3,7 @@
 mod cases;
 mod search;
 mod site;
+mod version;
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use self::site::{Request, Site};
 /// Stands in the names, values, paths and messages of the platform and of the other team.
 const MARKER: &str = "hush";
 
-const TEAM_KINDS: [&str; 8] = [
+const TEAM_KINDS: [&str; 9] = [
     "routes",
     "upstreams",
     "policies",
@@ -23,15 +24,17 @@ const TEAM_KINDS: [&str; 8] = [
     "keys",
     "secrets",
     "schemas",
+    "sites",
 ];
 
 /// The platform finds the marker in these responses, so a team would have a chance to.
-const CONTROLS: [&str; 24] = [
+const CONTROLS: [&str; 25] = [
     "/v1/routes",
     "/v1/routes/husk.cards",
     "/v1/keys",
     "/v1/secrets",
     "/v1/schemas",
+    "/v1/sites",
     "/v1/teams",
     "/v1/config",
     "/v1/history",

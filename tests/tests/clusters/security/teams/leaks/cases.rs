@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::{
     TEAM_KINDS,
     site::{Request, Site},
+    version::{UPLOAD_STEPS, Version},
 };
 use crate::security::teams::{HOST, document, fixed_route, route};
 
@@ -168,6 +169,10 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             all.push(named("pay.cards"));
             all.extend(FOREIGN.map(|name| named(name).expecting(404)));
         }
+        _ if kind == "uploads" => all = uploads(site, method, path),
+        (_, "/v1/files/schemas/{name}" | "/v1/files/sites/{name}") => {
+            all = files(site, method, path);
+        }
         _ if TEAM_KINDS.contains(&kind) => all = objects(site, method, path, kind),
         _ => {}
     }
@@ -241,6 +246,47 @@ fn objects(site: &Site, method: &str, path: &str, kind: &str) -> Vec<Request> {
         }
         _ => {}
     }
+    all
+}
+
+/// Takes the earlier steps of a new upload, and returns the requests for this step.
+fn uploads(site: &Site, method: &str, path: &str) -> Vec<Request> {
+    let step = path.strip_prefix("/v1/uploads/{digest}").unwrap();
+    let version = Version::new(&format!("{method}{step}"));
+    let earlier_steps = match (method, step) {
+        ("DELETE", "") | (_, "/chunks") => 1,
+        (_, "/finish") => 2,
+        _ => 0,
+    };
+    for (method, step) in UPLOAD_STEPS.into_iter().take(earlier_steps) {
+        let request = version.request(method, step, "pay.cards");
+        let (status, text) = site.send(&site.pay.token, method, &request);
+        assert_eq!(status, 204, "{}: {text}", request.target);
+    }
+
+    let mut all = vec![version.request(method, step, "pay.cards")];
+    all.extend(FOREIGN.map(|name| Version::new("hush").request(method, step, name)));
+    all
+}
+
+/// Returns the requests that list the files of an object, or get their chunks.
+fn files(site: &Site, method: &str, path: &str) -> Vec<Request> {
+    let request = |name: &str, chunks_of: &str| {
+        if method == "GET" {
+            return Request::new(&fill(path, name));
+        }
+        let listed = site.read(&fill(path, chunks_of));
+        let file = listed["files"]
+            .as_object()
+            .unwrap()
+            .values()
+            .next()
+            .unwrap();
+        Request::with_body(&fill(path, name), json!({"digests": file["chunks"]}))
+    };
+
+    let mut all = vec![request("pay.cards", "pay.cards").expecting(200)];
+    all.extend(FOREIGN.map(|name| request(name, "hush.cards").expecting(404)));
     all
 }
 

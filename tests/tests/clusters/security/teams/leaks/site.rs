@@ -6,7 +6,10 @@ use std::io::{BufRead, Write};
 use phalanx_tests::{Cluster, Origin, http};
 use serde_json::{Value, json};
 
-use super::MARKER;
+use super::{
+    MARKER,
+    version::{UPLOAD_STEPS, Version},
+};
 use crate::security::{
     roles::connect,
     teams::{HOST, document, fixed_route, get, route},
@@ -53,7 +56,7 @@ pub(super) struct Owner {
     pub(super) token: String,
     /// The first segment of the paths of its routes.
     segment: &'static str,
-    /// Its objects by kind and name, including secrets and schemas.
+    /// Its objects by kind and name, including secrets, schemas and sites.
     pub(super) objects: Value,
     /// The revision of its last change in the history.
     pub(super) revision: u64,
@@ -91,7 +94,14 @@ impl Owner {
             "syntax = \"proto3\"; message A {{}} service S {{ rpc M(A) returns (A); }} // {segment}"
         );
         let schema = json!({"files": {"a.proto": proto}});
-        for (kind, spec) in [("secrets", secret), ("schemas", schema)] {
+        let version = Version::new(segment);
+        for (method, step) in UPLOAD_STEPS {
+            let request = version.request(method, step, &format!("{prefix}cards"));
+            let (status, response) = exchange(cluster, &token, method, &request);
+            assert_eq!(status, 204, "{}: {response}", request.target);
+        }
+        let site = json!({"digest": version.digest});
+        for (kind, spec) in [("secrets", secret), ("schemas", schema), ("sites", site)] {
             for name in [format!("{prefix}cards"), format!("{prefix}spare")] {
                 write("PUT", &format!("{kind}/{name}"), spec.clone());
                 objects[kind][name] = spec.clone();

@@ -1,0 +1,180 @@
+//! `gwctl site`: files that routes serve.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+use model::{
+    Kind,
+    api::{ApplyRequest, CommonParameters, Object, ObjectSpec, PutObject},
+    duration,
+};
+use model_files::LocalFiles;
+use serde_json::{Value, json};
+
+use crate::{
+    client::Call,
+    command::{
+        files,
+        object::{fetch_latest, fetch_team, list},
+        upload::DocumentChange,
+        write::{GuardOptions, WriteOptions},
+    },
+    error::CommandError,
+    global::Global,
+    input::{field, parse_name},
+    output::{
+        self,
+        changes::report_plan,
+        number,
+        table::{Columns, optional},
+    },
+};
+
+/// Commands for sites.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create a site, or release a new version of it. Only missing files are uploaded.
+    ///
+    /// Names that begin with a dot are left out, except `.well-known`. An existing site keeps the
+    /// fields that no option names.
+    #[command(before_help = "\
+Examples:
+  gwctl site set docs ./public
+  gwctl site set shop dist --fallback /index.html --assets /assets
+  gwctl site set shop dist --guard 5m")]
+    Set(Box<Set>),
+    /// Show a site, or write its files into a folder.
+    #[command(before_help = "\
+Examples:
+  gwctl site get docs --to ./public")]
+    Get(files::Get),
+    /// List all sites.
+    List,
+    /// Delete a site that no route serves.
+    Delete(Box<files::Delete>),
+}
+
+impl Command {
+    /// Runs the command.
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
+        match self {
+            Self::Set(set) => Box::pin(set.run(global)).await,
+            Self::Get(get) => get.run(global, Kind::Site).await,
+            Self::List => {
+                let items = list(&global.client()?, Kind::Site).await?;
+                output::print_list(global.output, &items, table)
+            }
+            Self::Delete(delete) => delete.run(global, Kind::Site).await,
+        }
+    }
+}
+
+/// The options of `set`.
+#[derive(Debug, Args)]
+pub(crate) struct Set {
+    /// Name of the site.
+    name: String,
+    /// Folder with the files, or a single file.
+    path: PathBuf,
+    /// File for a browser's navigation to a path without a file, such as `/index.html`.
+    /// `--fallback=` removes it.
+    #[arg(long, value_name = "PATH")]
+    fallback: Option<String>,
+    /// Folder whose files get a new name when they change, such as `/assets`. Browsers cache them
+    /// for a year. `--assets=` removes it.
+    #[arg(long, value_name = "PATH")]
+    assets: Option<String>,
+    /// How long the assets of earlier versions are still served; 7d by default.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    keep: Option<Duration>,
+    /// Only show the changes, without uploading or applying them.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    write_options: WriteOptions,
+    #[command(flatten)]
+    guard_options: GuardOptions,
+}
+
+impl Set {
+    async fn run(&self, global: &Global) -> Result<(), CommandError> {
+        let name = parse_name(&self.name)?;
+        let mut warnings = Vec::new();
+        let local = LocalFiles::read(Kind::Site, name.clone(), &self.path, &mut warnings)?;
+        output::warn(&warnings);
+
+        let client = global.client()?;
+        let stored = fetch_latest(&client, Kind::Site, name.as_str()).await?;
+        let revision = stored.as_ref().map(|site| site.changed.0);
+        let mut spec = stored.map_or_else(|| json!({}), files::own_fields);
+        field::put(&mut spec, &["digest"], json!(local.digest()));
+        self.change(&mut spec);
+
+        // Only a document has a dry run.
+        let document = json!({"version": 1, "sites": {name.as_str(): spec}});
+        let change = DocumentChange {
+            client: &client,
+            request: ApplyRequest {
+                document: document.to_string(),
+                prune: false,
+                keep: Vec::new(),
+                dry_run: false,
+                versions: Vec::new(),
+            },
+            files: std::slice::from_ref(&local),
+            parameters: CommonParameters {
+                team: fetch_team(global, &client, name.as_str()).await,
+                ..self.guard_options.parameters(&self.write_options, global)
+            },
+            base: None,
+        };
+        if self.dry_run {
+            return report_plan(global.output, &change.plan().await?);
+        }
+
+        // The precondition is only about this site, so other changes can go on during the upload.
+        let write = |mut parameters: CommonParameters| {
+            parameters.team = None;
+            let put = PutObject {
+                kind: Kind::Site,
+                name,
+            };
+            let call = Call::new(&put, &ObjectSpec(spec), &parameters);
+            if revision.is_some() {
+                call.if_match(revision)
+            } else {
+                call.if_missing()
+            }
+        };
+        let applied = Box::pin(change.upload_and_send(write)).await?;
+        self.guard_options.report(global, &applied).await
+    }
+
+    /// Applies the options to `spec`, and keeps all other fields.
+    fn change(&self, spec: &mut Value) {
+        for (name, option) in [("fallback", &self.fallback), ("assets", &self.assets)] {
+            match option.as_deref() {
+                Some("") => field::drop_field(spec, name),
+                path => field::put_option(spec, &[name], path),
+            }
+        }
+        // A site without assets has nothing to keep.
+        if self.assets.as_deref() == Some("") {
+            field::drop_field(spec, "keep");
+        }
+        field::put_option(spec, &["keep"], self.keep.map(duration::format));
+    }
+}
+
+fn table(items: &[Object]) -> String {
+    Columns::new(items)
+        .column("NAME", |item| &item.name)
+        .column("FILES", |item| optional(item.spec["file_count"].as_u64()))
+        .column("SIZE", |item| {
+            optional(item.spec["bytes"].as_u64().map(number::size))
+        })
+        .column("FALLBACK", |item| optional(item.spec["fallback"].as_str()))
+        .column("ASSETS", |item| optional(item.spec["assets"].as_str()))
+        .column("CHANGED AT REVISION", |item| item.changed)
+        .text()
+}

@@ -1,0 +1,125 @@
+//! Plans and makes a change that names local files (docs/reference/files.md#uploads).
+//!
+//! A plan uploads nothing. A write begins with a plan, so that errors and questions come before the
+//! first upload.
+
+mod transfer;
+
+use model::api::{Apply, ApplyRequest, CommonParameters, Consistency, WriteResult};
+use model_files::LocalFiles;
+
+use self::transfer::Transfer;
+use crate::{
+    client::{Call, Client},
+    command::write::unprotect_parameter,
+    error::CommandError,
+    input::ask_to_unprotect,
+    output::changes::describe_loss,
+};
+
+/// A document, with the files whose digests it has.
+pub(super) struct DocumentChange<'a> {
+    pub(super) client: &'a Client,
+    pub(super) request: ApplyRequest,
+    pub(super) files: &'a [LocalFiles],
+    pub(super) parameters: CommonParameters,
+    /// The revision since which the owner's objects must be unchanged.
+    pub(super) base: Option<u64>,
+}
+
+impl DocumentChange<'_> {
+    /// Returns the result of a dry run.
+    pub(super) async fn plan(&self) -> Result<WriteResult, CommandError> {
+        Box::pin(self.plan_with(&self.parameters)).await
+    }
+
+    async fn plan_with(&self, parameters: &CommonParameters) -> Result<WriteResult, CommandError> {
+        let mut request = self.request.clone();
+        request.dry_run = true;
+        for files in self.files {
+            let version = Transfer::for_plan(self.client, files).describe().await?;
+            request.versions.push(version);
+        }
+
+        let call = Call::new(&Apply {}, &request, parameters).if_match(self.base);
+        self.client.send(call).await
+    }
+
+    /// Uploads the missing files, and applies the document.
+    pub(super) async fn apply(&self) -> Result<WriteResult, CommandError> {
+        let write = |parameters: CommonParameters| {
+            Call::new(&Apply {}, &self.request, &parameters).if_match(self.base)
+        };
+        if self.files.is_empty() {
+            return self.client.send(write(self.parameters.clone())).await;
+        }
+        Box::pin(self.upload_and_send(write)).await
+    }
+
+    /// Checks the document and uploads the missing files. Then sends the request that `write` makes
+    /// from the parameters, which include the user's confirmation.
+    pub(super) async fn upload_and_send(
+        &self,
+        write: impl FnOnce(CommonParameters) -> Call<WriteResult>,
+    ) -> Result<WriteResult, CommandError> {
+        // The plan decides which files are needed, so it must not be outdated.
+        let linearizable = CommonParameters {
+            consistency: Some(Consistency::Linearizable),
+            ..self.parameters.clone()
+        };
+        let planned = Box::pin(self.plan_with(&linearizable)).await?;
+        let mut parameters = self.parameters.clone();
+        if !planned.unprotect.is_empty() {
+            self.confirm(&planned)?;
+            parameters.unprotect = unprotect_parameter(&planned.unprotect);
+        }
+
+        let versions = Vec::from_iter(self.files.iter().map(LocalFiles::digest));
+        for files in self
+            .files
+            .iter()
+            .filter(|files| may_change(&planned, files))
+        {
+            let transfer = Transfer::for_upload(self.client, files);
+            if let Err(error) = interruptible(Box::pin(transfer.upload(&versions))).await {
+                // If this fails too, the cluster ends the idle upload by itself.
+                let _ = interruptible(Box::pin(transfer.abort())).await;
+                return Err(transfer.explain(error));
+            }
+        }
+
+        interruptible(Box::pin(self.client.send(write(parameters)))).await
+    }
+
+    /// Asks whether the change may end a protection. Without a terminal, fails as the write would.
+    fn confirm(&self, planned: &WriteResult) -> Result<(), CommandError> {
+        let losses = planned.unprotected.iter().map(describe_loss).collect();
+        let refusal = CommandError::unprotected(&planned.unprotect).with_lines(losses);
+        if !self.client.may_ask() {
+            return Err(refusal);
+        }
+        ask_to_unprotect(&refusal, &planned.unprotect)
+    }
+}
+
+/// False if the plan shows that the object stays as it is, so the cluster has its files.
+fn may_change(planned: &WriteResult, files: &LocalFiles) -> bool {
+    let mut steps = planned.steps.iter();
+    planned.steps.len() < planned.counts.total()
+        || steps.any(|step| step.kind == files.kind && step.name == files.name)
+}
+
+/// Fails if the user presses Ctrl-C during `work`. After the first call, that signal no longer ends
+/// the process.
+async fn interruptible<T>(
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
+    tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let hint = "check the current state before you repeat the command";
+            Err(CommandError::unknown("interrupted").hint(hint))
+        }
+        result = work => result,
+    }
+}

@@ -1,0 +1,234 @@
+//! Invents the requests that reach a file of a site.
+
+use std::sync::Arc;
+
+use gateway_core::message::{matcher::Head, path};
+use gateway_routes::{
+    CompiledRoute, Matched,
+    required::RequirementSet,
+    site::{Answer, CompiledSite, INDEX, SiteFile},
+};
+use http::{HeaderMap, HeaderValue, Method, header};
+use model::{HostPattern, Name};
+
+use crate::{
+    affected::hosts_to_examine,
+    protection::losses::{Routed, View},
+    search::{
+        invented::{ConditionValues, RARE_VALUE, example_host, example_path, meet_conditions},
+        upstream_mapping::UpstreamMapping,
+    },
+};
+
+static GET: Method = Method::GET;
+
+/// One match of a site's route, on one host.
+pub(super) struct Way<'p> {
+    view: &'p View<'p>,
+    mapping: UpstreamMapping<'p>,
+    host: String,
+    conditions: ConditionValues,
+    /// Identifies the way in all configs, also if its route is renamed.
+    pub(super) key: String,
+}
+
+/// An invented request that takes a way, or that a fixed refusal keeps from it.
+#[derive(Clone)]
+pub(super) struct Visit<'w, 'p> {
+    way: &'w Way<'p>,
+    pub(super) matched: Matched<'p>,
+    path: String,
+    /// True if the path has no file, so the request gets the fallback or the page for 404.
+    is_substitute: bool,
+}
+
+/// Returns the paths for which a site finds a file.
+pub(super) fn pages_of(file: &SiteFile) -> Vec<String> {
+    let own = file.url_path();
+    let mut pages = Vec::new();
+    if let Some(folder) = own.strip_suffix(INDEX)
+        && folder.ends_with('/')
+    {
+        pages.push(folder.to_owned());
+        pages.extend(path::toggle_final_slash(folder));
+    }
+    pages.push(own);
+    pages
+}
+
+impl<'p> Way<'p> {
+    /// Returns all ways of a site's route.
+    pub(super) fn list(view: &'p View<'p>, route: &'p Arc<CompiledRoute>) -> Vec<Self> {
+        let config = &view.compiled.config;
+        let mut hosts = hosts_to_examine(config, &route.name, route.spec());
+        // The route of a team gets requests only on the team's hosts.
+        if let Some(team) = route.team().and_then(|name| config.teams.get(name)) {
+            hosts.extend(team.spec.host_prefixes().map(|owned| owned.host));
+        }
+        hosts.retain(|host| {
+            let mut own = route.hosts();
+            own.any(|pattern| HostPattern::new(pattern).contains(host))
+        });
+
+        let mut ways = Vec::new();
+        for host in hosts {
+            for index in 0..route.matches.len() {
+                let matched = Matched::new(route, index);
+                for mapping in UpstreamMapping::for_match(matched) {
+                    let Some(conditions) = meet_conditions(mapping.matcher) else {
+                        continue;
+                    };
+                    ways.push(Self {
+                        view,
+                        key: format!("{host} {} {}", matched.pattern().text(), mapping.to),
+                        mapping,
+                        host: example_host(host),
+                        conditions,
+                    });
+                }
+            }
+        }
+        ways
+    }
+
+    pub(super) fn route(&self) -> &'p CompiledRoute {
+        self.mapping.matched.route
+    }
+
+    /// Returns the requests by this way for any of these paths of the site.
+    pub(super) fn visits<'w>(&'w self, pages: &[String]) -> Vec<Visit<'w, 'p>> {
+        let mut paths = Vec::new();
+        for page in pages {
+            paths.extend(self.mapping.client_paths(page));
+            if self.mapping.to == *page {
+                // The mapping only guesses the paths of a regex.
+                paths.extend(example_path(self.mapping.matched.pattern()));
+                // Another route may take the prefix itself.
+                paths.extend(self.rare_path());
+            }
+        }
+        let visits = paths.into_iter().filter_map(|path| self.visit(path, false));
+        visits.collect()
+    }
+
+    /// Returns the files that this way serves for a path without a file, each with such a request.
+    pub(super) fn substitutes<'w>(
+        &'w self,
+        site: &'w CompiledSite,
+    ) -> Vec<(&'w SiteFile, Visit<'w, 'p>)> {
+        let Some(path) = self.rare_path() else {
+            return Vec::new();
+        };
+        let page = self.mapping.page(&path).unwrap_or_else(|| path.clone());
+        let Some(visit) = self.visit(path, true) else {
+            return Vec::new();
+        };
+
+        let html = HeaderValue::from_static("text/html");
+        let navigation = HeaderMap::from_iter([(header::ACCEPT, html)]);
+        let mut substitutes = Vec::new();
+        for headers in [navigation, HeaderMap::new()] {
+            let answer = site.answer(&page, false, &headers);
+            if !matches!(answer, Answer::File(_)) {
+                substitutes.extend(answer.file().map(|file| (file, visit.clone())));
+            }
+        }
+        substitutes
+    }
+
+    /// Returns a path of this way, if possible one that no file and no other route has.
+    fn rare_path(&self) -> Option<String> {
+        let pattern = self.mapping.matched.pattern();
+        let example = example_path(pattern)?;
+        let below = format!("{}/{RARE_VALUE}", example.trim_end_matches('/'));
+        Some(if pattern.matches(&below) {
+            below
+        } else {
+            example
+        })
+    }
+
+    fn visit(&self, path: String, is_substitute: bool) -> Option<Visit<'_, 'p>> {
+        let compiled = self.view.compiled;
+        let matched = compiled.matched(&self.head(&path))?;
+        let is_own = Arc::ptr_eq(matched.route, self.mapping.matched.route);
+        // A fallback route for all other requests protects no particular file.
+        let is_refused = matched.route.fixed_error().is_some() && !matched.has_all_paths();
+        (is_own || is_refused).then_some(Visit {
+            way: self,
+            matched,
+            path,
+            is_substitute,
+        })
+    }
+
+    fn head<'h>(&'h self, path: &'h str) -> Head<'h> {
+        Head {
+            method: &GET,
+            host: &self.host,
+            path,
+            query: Some(&self.conditions.query),
+            headers: &self.conditions.headers,
+            arrival: self.conditions.arrival,
+        }
+    }
+}
+
+impl<'w, 'p> Visit<'w, 'p> {
+    pub(super) fn head(&self) -> Head<'_> {
+        self.way.head(&self.path)
+    }
+
+    pub(super) fn routed(&self) -> Routed<'_> {
+        self.way.view.routed(&self.way.host, self.matched)
+    }
+
+    /// Returns everything that decides which protections the request has.
+    pub(super) fn outcome(&self) -> (&'w str, &'p Name, RequirementSet, bool) {
+        let way = self.way;
+        let Matched { route, exempt, .. } = self.matched;
+        (&way.key, &route.name, exempt, self.is_substitute)
+    }
+
+    /// Identifies this kind of request for a file in all configs.
+    pub(super) fn key(&self, file: &str) -> String {
+        let pattern = self.matched.pattern().text();
+        let substitute = if self.is_substitute { file } else { "" };
+        format!("{} {pattern} {substitute}", self.way.key)
+    }
+
+    /// True if both requests name the same page of a host. The router and the other searches
+    /// compare their protections.
+    pub(super) fn is_spelling_of(&self, other: &Self) -> bool {
+        let [ours, theirs] = [self, other].map(|visit| {
+            let path = visit.path.as_str();
+            path.strip_suffix(INDEX)
+                .unwrap_or(path)
+                .trim_end_matches('/')
+        });
+        if self.way.host != other.way.host || ours != theirs {
+            return false;
+        }
+
+        // The router does not guard a folder's path without its slash, which only redirects.
+        let is_bare_folder = self.path == ours && self.path != other.path;
+        let page = self.way.mapping.page(&self.path);
+        !is_bare_folder
+            || page.is_none_or(|page| self.matched.route.may_redirect_to_folder(&self.path, &page))
+    }
+
+    pub(super) fn has_way_of(&self, other: &Self) -> bool {
+        self.way.key == other.way.key
+    }
+
+    /// True if the request takes one of these ways, and that way is for all paths of its host.
+    pub(super) fn takes_whole_host_of(&self, ways: &[Way<'_>]) -> bool {
+        self.matched.has_all_paths() && ways.iter().any(|way| way.key == self.way.key)
+    }
+
+    /// True if a policy of the request decides who has access, or is required.
+    pub(super) fn is_closed_by(&self, policy: &Name) -> bool {
+        self.way.view.compiled.decides_access(policy)
+            || !self.matched.route.spec().policies.contains(policy)
+    }
+}

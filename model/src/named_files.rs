@@ -1,0 +1,133 @@
+//! Connects the objects of a config with the [files](crate::files) that they name.
+
+use std::collections::BTreeSet;
+
+use base::clock::Timestamp;
+
+use crate::{
+    Config, Kind, Name, Op, PolicyFiles,
+    files::{Contents, Digest, FILES_MAX, Holder, ReadError, RecordKey, Texts, is_packed},
+};
+
+impl Config {
+    /// Returns the holder of the files of an object with this name.
+    pub fn holder_of(&self, name: &Name) -> Holder {
+        Holder(self.owner(name.as_str()).visibility().team().cloned())
+    }
+
+    /// Reads the files of a schema or a rule set, without byte order marks. Blocks the thread.
+    ///
+    /// # Errors
+    /// The files are missing, damaged, too large, or not text.
+    pub fn read_texts(&self, name: &Name, files: &PolicyFiles) -> Result<Texts, ReadError> {
+        self.contents.read_texts(&self.holder_of(name), files)
+    }
+
+    /// Returns the versions of a holder that the config names, or whose assets a site still serves.
+    pub fn versions_in_use(&self, holder: &Holder, now: Timestamp) -> BTreeSet<Digest> {
+        let policy_files = self.schemas.iter().chain(self.rule_sets.iter());
+        let named = policy_files
+            .map(|(name, entry)| (name, entry.spec.digest))
+            .chain(
+                self.sites
+                    .iter()
+                    .map(|(name, site)| (name, site.spec.digest)),
+            );
+        let earlier = self.contents.earlier();
+        let kept = earlier
+            .filter(|(_, version)| version.until_ms > now.as_millis())
+            .map(|((site, digest), _)| (site, Some(*digest)));
+        named
+            .chain(kept)
+            .filter(|(name, _)| self.holder_of(name) == *holder)
+            .filter_map(|(_, digest)| digest)
+            .collect()
+    }
+
+    /// Returns how many files the sites of a holder can have in the memory of a node.
+    pub fn count_served_files(&self, holder: &Holder) -> usize {
+        let count = |digest| self.contents.count_files(holder, digest);
+        let mut total = 0;
+        for (name, site) in &self.sites {
+            if self.holder_of(name) == *holder {
+                let earlier = self.contents.earlier_of(name);
+                let earlier_files: usize = earlier.map(|(digest, _)| count(digest)).sum();
+                total += site.spec.digest.map_or(0, count) + earlier_files.min(FILES_MAX);
+            }
+        }
+        total
+    }
+
+    /// True if an operation names a version that its owner does not have.
+    pub fn lacks_files_of(&self, op: &Op) -> bool {
+        let Op::Put { kind, name, doc } = op else {
+            return false;
+        };
+        Digest::named_by(*kind, doc)
+            .is_some_and(|digest| !self.contents.has(&self.holder_of(name), digest))
+    }
+
+    /// True if the history would keep the old version of the object that an operation changes.
+    pub fn keeps_history_of(&self, op: &Op) -> bool {
+        let (kind, name) = op.target();
+        if !kind.has_files() {
+            return kind.is_in_documents();
+        }
+        let was_packed = self
+            .get(kind, name)
+            .is_some_and(|stored| is_packed(kind, &stored.doc));
+        !was_packed && !matches!(op, Op::Put { doc, .. } if is_packed(kind, doc))
+    }
+
+    /// True if an operation replaces the packed files of an object by a version with the same
+    /// files, and changes nothing else. Blocks the thread.
+    pub fn only_unpacks(&self, op: &Op) -> bool {
+        let Op::Put { kind, name, doc } = op else {
+            return false;
+        };
+        let Some(stored) = self
+            .get(*kind, name)
+            .filter(|old| is_packed(*kind, &old.doc))
+        else {
+            return false;
+        };
+        let read = |doc: &[u8]| {
+            let files: PolicyFiles = serde_json::from_slice(doc).ok()?;
+            Some((self.read_texts(name, &files).ok()?, files.skip_unsupported))
+        };
+        !is_packed(*kind, doc) && read(doc).is_some_and(|new| read(&stored.doc) == Some(new))
+    }
+}
+
+impl Contents {
+    /// Follows the operations of a revision that was made at the time `at`. Returns the records
+    /// that have changed.
+    pub fn follow(
+        &mut self,
+        ops: &[Op],
+        [before, after]: [&Config; 2],
+        at: Timestamp,
+    ) -> Vec<RecordKey> {
+        let mut touched = Vec::new();
+        for op in ops {
+            let (kind, name) = op.target();
+            if kind == Kind::Team && !after.teams.contains_key(name) {
+                self.drop_holder(&Holder(Some(name.clone())), &mut touched);
+            }
+            if !kind.has_files() {
+                continue;
+            }
+
+            // The time for which an unnamed version stays begins now.
+            let old = before.get(kind, name);
+            if let Some(digest) = old.and_then(|old| Digest::named_by(kind, &old.doc)) {
+                self.mark_used(before.holder_of(name), digest, at, &mut touched);
+            }
+            if kind == Kind::Site {
+                let sites = [before, after].map(|config| Some(&*config.sites.get(name)?.spec));
+                self.follow_site(name, sites, at, &mut touched);
+            }
+        }
+        touched
+    }
+}

@@ -1,0 +1,92 @@
+//! Restores the files of the config: schemas, rule sets and sites.
+
+use std::{
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, ensure};
+use journal::DataDir;
+use model::files::{CHUNK_BYTES, Chunk, Digest, Holder};
+use raft::{BackupChunk, RestoreSource};
+
+use super::{Key, not_restored};
+use crate::backup::side_folder;
+
+/// The part of a backup that follows its state.
+pub(super) struct BackupFiles {
+    path: PathBuf,
+    input: Box<dyn Read>,
+}
+
+impl BackupFiles {
+    pub(super) fn new(path: &Path, input: impl Read + 'static) -> Self {
+        Self {
+            path: path.to_owned(),
+            input: Box::new(input),
+        }
+    }
+
+    /// Verifies each chunk, also those beside a scheduled backup, and passes it to `write`.
+    pub(super) fn read(
+        self,
+        state: &RestoreSource,
+        key: &Key,
+        write: impl Fn(&Holder, &Chunk) -> Result<(), raft::Error>,
+    ) -> anyhow::Result<()> {
+        let Self { path, input } = self;
+        let read = state.read_files(&path, input, |holder, chunk| {
+            let chunk = match chunk {
+                BackupChunk::Inline(chunk) => chunk,
+                BackupChunk::Aside(folder, digest) => {
+                    read_aside(&path.with_file_name(folder), key, holder, digest)?
+                }
+            };
+            anyhow::Ok(write(holder, &chunk)?)
+        });
+        read.map_err(|error| not_restored(format!("{error:#}")))
+    }
+}
+
+fn read_aside(folder: &Path, key: &Key, holder: &Holder, digest: Digest) -> anyhow::Result<Chunk> {
+    ensure!(
+        folder.is_dir(),
+        "the backup has its files in the folder {}, which is missing: copy it from backup_dir",
+        folder.display()
+    );
+    let path = side_folder::chunk_path(folder, holder, digest);
+    let mut data = Vec::new();
+    let mut input = key.open(&path)?.take(CHUNK_BYTES as u64 + 1);
+    let read = input.read_to_end(&mut data);
+    read.with_context(|| format!("can't read {}", path.display()))?;
+
+    let chunk = Chunk::new(data);
+    ensure!(chunk.digest() == digest, "{} is damaged", path.display());
+    Ok(chunk)
+}
+
+/// Writes the files to the new data directory. Without `backup`, they come from the data directory
+/// of a member. After a failure, no file is left.
+pub(super) fn restore(
+    state: &RestoreSource,
+    backup: Option<BackupFiles>,
+    key: &Key,
+    data: &DataDir,
+) -> anyhow::Result<()> {
+    let restored = match backup {
+        Some(files) => files.read(state, key, RestoreSource::chunk_writer(data)),
+        None => copy_from_member(state, data),
+    };
+    restored.inspect_err(|_| RestoreSource::discard_chunks(data))
+}
+
+fn copy_from_member(state: &RestoreSource, data: &DataDir) -> anyhow::Result<()> {
+    // A damaged file must not prevent the recovery of the cluster.
+    for error in state.copy_files(data).map_err(not_restored)? {
+        let _ = writeln!(
+            io::stderr(),
+            "A file of the config was not restored: {error}"
+        );
+    }
+    Ok(())
+}
