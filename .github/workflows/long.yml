@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [fuzz, oracles, matrix, simulation, linearizability, soak, upgrade]
+        part: [fuzz, oracles, tests, matrix, simulation, linearizability, soak, upgrade]
     runs-on: ubuntu-24.04
     container:
       # As in ci.yml: Debian's packages, network namespaces and FUSE.

@@ -54,6 +54,8 @@ enum Part {
     Fuzz,
     /// The property tests, the oracles, and the comparisons with nginx
     Oracles,
+    /// The tests that `cargo xtask test` leaves out; needs Docker and user namespaces
+    Tests,
     /// Each fault once, on real nodes; needs FUSE
     Matrix,
     /// Simulated Raft clusters
@@ -187,6 +189,12 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
             summary_marker: Some(" targets, "),
         }],
         Part::Oracles => prepare_oracles(sh, xtask, seed)?,
+        Part::Tests => vec![Check {
+            name: "tests",
+            size: "containers, handovers of floating IPs, and the judge",
+            command: cmd!(sh, "{xtask} test --long"),
+            summary_marker: Some("tests run:"),
+        }],
         Part::Matrix => {
             let chaos = prepare_chaos(sh)?;
             let previous = find_or_build_previous_release(sh)?;
@@ -314,6 +322,12 @@ fn prepare_oracles<'a>(sh: &'a Shell, xtask: &Path, seed: &str) -> Result<Vec<Ch
             size: "compared with nginx",
             command: cmd!(sh, "{xtask} check import_protections --seed {seed}"),
             summary_marker: Some("only the import admits"),
+        },
+        Check {
+            name: "sites",
+            size: "compared with nginx, in Chromium, and with two real apps",
+            command: cmd!(sh, "{xtask} check sites --seed {seed}"),
+            summary_marker: Some("differ from nginx"),
         },
     ])
 }

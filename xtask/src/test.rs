@@ -52,6 +52,11 @@ const UNSHARE_TESTS: &str = "binary_id(resolver::glibc) | binary_id(tests::clust
 const CONDA_TESTS: &str = "package(tests) & test(/^discovery::(gateway_api|registries)::/)";
 /// The tests that fail without io_uring.
 const IO_URING_TESTS: &str = "test(with_io_uring)";
+/// The tests that only run by their names, and in `cargo xtask long`, so that CI fits its time. Each
+/// needs the machine for itself or computes for long, and a quicker test covers the same code.
+const LONG_TESTS: &str = "package(chaos) & test(containers::) & not test(the_compose_cluster) \
+    | package(tests) & test(/^proxy::floating::handover::|::injected_stale_reads/) \
+    | package(traffic) & test(/(^|::)(simulation|situations)::/)";
 
 /// Run the tests that `cargo test` leaves out, and install their tools
 ///
@@ -72,6 +77,9 @@ pub(crate) struct Args {
     /// of the debug build
     #[arg(long)]
     no_containers: bool,
+    /// Run the few long tests instead, which otherwise only run by their names
+    #[arg(long)]
+    long: bool,
     /// Further options for `cargo nextest run`, such as `--no-capture` or `--stress-count 20`
     #[arg(last = true)]
     nextest_options: Vec<String>,
@@ -122,12 +130,15 @@ struct Selection {
 /// Returns the runs for these arguments. A filterset can't select ignored tests, so the tests that
 /// `cargo test` leaves out need two runs.
 fn select(sh: &Shell, args: &Args) -> Result<Vec<Selection>> {
-    let of_all_crates = |ignored| Selection {
-        ignored,
-        filter: "all()".to_owned(),
-    };
+    if args.long {
+        let ignored = Ignored::Only;
+        let filter = LONG_TESTS.to_owned();
+        return Ok(vec![Selection { ignored, filter }]);
+    }
     if !args.names.is_empty() {
-        return Ok(vec![of_all_crates(Ignored::Included)]);
+        let ignored = Ignored::Included;
+        let filter = "all()".to_owned();
+        return Ok(vec![Selection { ignored, filter }]);
     }
 
     let metadata = cmd!(sh, "cargo metadata --locked --no-deps --format-version 1").read()?;
@@ -135,7 +146,11 @@ fn select(sh: &Shell, args: &Args) -> Result<Vec<Selection>> {
         ignored: Ignored::Excluded,
         filter: non_default_members(&serde_json::from_str(&metadata)?),
     };
-    Ok(vec![of_other_crates, of_all_crates(Ignored::Only)])
+    let ignored = Selection {
+        ignored: Ignored::Only,
+        filter: format!("not ({LONG_TESTS})"),
+    };
+    Ok(vec![of_other_crates, ignored])
 }
 
 /// Returns a filterset for the crates that are not in `default-members`. `metadata` is the output
