@@ -25,6 +25,13 @@ pub(crate) fn change_of(past: &Past, revision: Revision) -> Option<Change> {
     Some(change)
 }
 
+/// True if the guard of a revision has reverted it.
+pub(crate) fn is_reverted_by_guard(past: &Past, revision: Revision) -> bool {
+    let event = past.history.event_of(revision);
+    let report = event.and_then(|event| event.action.guard.as_ref());
+    report.is_some_and(|report| report.verdict == Verdict::Reverted)
+}
+
 /// The current config without and with the objects of a revision.
 pub(crate) struct Sides {
     pub(crate) before: Config,
@@ -38,8 +45,7 @@ impl Sides {
     /// because its routes may have crashed the node that has tried them first.
     pub(crate) fn new(past: &Past, revision: Revision) -> Option<Self> {
         let event = past.history.event_of(revision)?;
-        let report = event.action.guard.as_ref();
-        if report.is_some_and(|report| report.verdict == Verdict::Reverted) {
+        if is_reverted_by_guard(past, revision) {
             return None;
         }
 

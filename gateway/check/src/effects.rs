@@ -4,7 +4,7 @@
 mod mismatches;
 mod stand_ins;
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
 use gateway_routes::{CompiledConfig, teams::visible_name};
@@ -14,6 +14,7 @@ use model::{
 };
 
 use self::mismatches::Mismatches;
+use self::stand_ins::{Filled, ServedBy};
 use crate::{
     gate::only_revokes_access,
     protection::{
@@ -64,7 +65,7 @@ pub fn effects(
     let Comparison { losses, gaps } = protection::compare(&old, &new, searched);
 
     let configs = [&old_compiled, &new_compiled];
-    let requests = stand_ins::fill(compiled, configs, requests);
+    let requests = stand_ins::fill(compiled, configs, requests, ServedBy::Old);
     let mut report = Report::new(visibility, configs, Some([&old, &new]), &requests);
     for loss in losses {
         report.add_loss(loss, None);
@@ -75,7 +76,7 @@ pub fn effects(
     effects
 }
 
-/// Returns the recent requests that get different routes in two configs, as [`effects`] does. The
+/// Returns those of the requests since a change that have got another route by it. The
 /// cost follows the requests, and the routes that differ from the compiled config.
 pub fn reroutes(
     compiled: &CompiledConfig,
@@ -84,7 +85,7 @@ pub fn reroutes(
     requests: &[RecentRequest],
 ) -> Vec<Reroute> {
     let versions = [before, after].map(|config| compiled.with_routes_of(config));
-    let requests = stand_ins::fill(compiled, versions.each_ref(), requests);
+    let requests = stand_ins::fill(compiled, versions.each_ref(), requests, ServedBy::New);
     Report::new(&Visibility::ALL, versions.each_ref(), None, &requests)
         .into_effects()
         .reroutes
@@ -108,7 +109,7 @@ impl<'s> Report<'s> {
         visibility: &'s Visibility,
         configs: [&CompiledConfig; 2],
         views: Option<[&'s View<'s>; 2]>,
-        requests: &[Cow<'_, RecentRequest>],
+        requests: &[Filled<'_>],
     ) -> Self {
         let mut report = Self {
             visibility,
@@ -120,12 +121,16 @@ impl<'s> Report<'s> {
                 .and_then(Mismatches::new),
         };
         let [old, _] = configs;
-        for request in requests {
+        for [request, for_new] in requests {
             if visibility.is_all()
                 || request.with_head(|head| old.is_visible(head, visibility)) == Some(true)
             {
                 report.sampled_weight += request.weight();
-                request.with_head(|head| report.compare(configs, views, head, request));
+                request.with_head(|head| {
+                    for_new.with_head(|new_head| {
+                        report.compare(configs, views, [head, new_head], request)
+                    })
+                });
             }
         }
         report
@@ -135,10 +140,10 @@ impl<'s> Report<'s> {
         &mut self,
         configs: [&CompiledConfig; 2],
         views: Option<[&View<'_>; 2]>,
-        head: &Head<'_>,
+        [head, new_head]: [&Head<'_>; 2],
         request: &RecentRequest,
     ) {
-        let routes = configs.map(|compiled| compiled.matched(head));
+        let routes = [configs[0].matched(head), configs[1].matched(new_head)];
         let names = routes.map(|matched| Some(&matched?.route.name));
         // A team gets no real requests that the route of another owner may have served.
         let is_shown = names

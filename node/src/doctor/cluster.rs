@@ -21,6 +21,7 @@ use super::{
     teams::{self, Authorship},
 };
 use crate::{
+    blame,
     cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
 };
@@ -48,8 +49,11 @@ pub(crate) async fn report(
 
     let mut problems = merge(&answers);
     let past = cluster.consensus.past();
+    // A later change of the same objects hides that a guard has reverted a revision.
+    let is_undone =
+        |revision| past.is_undone(revision) || blame::is_reverted_by_guard(&past, revision);
     for problem in &mut problems {
-        withdraw_revert(problem, |revision| past.is_undone(revision));
+        withdraw_revert(problem, is_undone);
     }
     complete_reverts(node, &past, visibility, &mut problems).await;
     for problem in &mut problems {

@@ -114,14 +114,16 @@ fn requests_leave_a_route_that_matches_a_value_that_samples_lack() {
         let gold = conditions(place, json!({"regex": "gold-.+"}));
         let other = conditions(place, json!({"exact": "other"}));
         let narrowed = conditions(place, json!({"exact": "gold-1"}));
+        let partly_narrowed = conditions(place, json!({"regex": "gold-[a-m]+"}));
         let (before, _) = apply(
             &Config::default(),
             &json!({"routes": {"gold": gold, "other": other}}),
         );
 
-        for routes in [
-            json!({"other": other}),
-            json!({"gold": narrowed, "other": other}),
+        for (routes, is_foreseen) in [
+            (json!({"other": other}), true),
+            (json!({"gold": narrowed, "other": other}), true),
+            (json!({"gold": partly_narrowed, "other": other}), false),
         ] {
             let (after, _) = apply(&before, &json!({"routes": routes}));
             let moves = |serving: &Config, route: Option<&str>| {
@@ -139,7 +141,11 @@ fn requests_leave_a_route_that_matches_a_value_that_samples_lack() {
             };
 
             let to_no_route = [(Name::new("gold").ok(), None)];
-            assert_eq!(moves(&before, Some("gold")), to_no_route, "a plan");
+            if is_foreseen {
+                assert_eq!(moves(&before, Some("gold")), to_no_route, "a plan");
+            } else {
+                assert_eq!(moves(&after, Some("gold")), []);
+            }
             assert_eq!(moves(&after, None), to_no_route, "after the change");
             assert_eq!(moves(&before, Some("other")), []);
             assert_eq!(moves(&after, Some("other")), []);
