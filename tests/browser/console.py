@@ -350,6 +350,7 @@ def serves_a_site_and_edits_it(ana):
     ana.press("Review")
     apply_reviewed(ana, "+ fallback: /index.html")
     ana.close_dialog()
+    shell("gwctl route delete manual --wait all")
 
 
 def adds_policies_from_examples(ana):

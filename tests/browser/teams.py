@@ -169,7 +169,7 @@ def sees_only_what_a_team_can_use(ana):
     ana.open("?page=route&name=pay.cards", "pay.cards")
     expect(main).to_contain_text("ids (required)")
     ana.open("?page=config&kind=group", "Groups")
-    expect(main.locator(".tabs a")).to_have_text(["Groups", "Secrets", "Schemas", "Teams"])
+    expect(main.locator(".tabs a")).to_have_text(["Groups", "Secrets", "Sites", "Schemas", "Teams"])
     for query, title, absent in [
         ("?page=history&kind=audit", "History", "Audit log"),
         ("?page=cluster", "Cluster", "Add a node"),

@@ -128,8 +128,10 @@ pub(crate) fn all(root: &Value) -> Vec<Field> {
         for (condition, schema) in types {
             let mut found = Vec::new();
             walk(root, schema, &[], &mut found);
-            // Only a controller can set this field, so no document can have it.
+            // Only a controller can set this field, so no document can have it. And no node gets
+            // a `from`.
             found.retain(|(path, ..)| match path.first() {
+                Some(Step::Member(name)) if kind.has_files() => name != "from",
                 Some(Step::Member(name)) => name != "kubernetes",
                 _ => true,
             });

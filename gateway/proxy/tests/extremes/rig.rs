@@ -79,7 +79,9 @@ impl Rig {
             }));
         });
 
-        let (file, base, key) = load(start_origin().await);
+        let (file, mut base, key) = load(start_origin().await);
+        let mut examples = file["examples"].clone();
+        add_files(&file, &mut base, &mut examples);
         let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
         settings.options.workers = 1;
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen[0])];
@@ -90,7 +92,6 @@ impl Rig {
             Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
 
-        let examples = file["examples"].clone();
         let requests = requests(&key);
         Self {
             gateway,
@@ -339,6 +340,28 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     config.apply(&change);
     config.cluster_secrets = Some(Secrets::single(PEPPER).into());
     config
+}
+
+/// Adds the examples that need a digest, and a site for the routes.
+fn add_files(file: &Value, base: &mut Config, examples: &mut Value) {
+    for kind in [Kind::Schema, Kind::RuleSet] {
+        let texts = file[kind.plural()][NAME].as_object().unwrap().iter();
+        let files =
+            Vec::from_iter(texts.map(|(path, text)| (path.as_str(), text.as_str().unwrap())));
+        examples[kind.plural()] = json!([testkit::site(base, NAME, json!({}), &files)]);
+    }
+
+    let spec = json!({"fallback": "/index.html", "assets": "/assets", "keep": "1d"});
+    let site = testkit::site(
+        base,
+        NAME,
+        spec,
+        &[("index.html", "a"), ("assets/a.js", "a")],
+    );
+    *base = base.with_ops(&[testkit::put(Kind::Site, NAME, &site)]);
+    examples[Kind::Site.plural()] = json!([site]);
+    let routes = examples[Kind::Route.plural()].as_array_mut().unwrap();
+    routes.push(json!({"site": NAME}));
 }
 
 /// Returns pipelined requests, with the credentials for all policies.
