@@ -12,7 +12,7 @@ from pathlib import Path
 
 from harness import ROOT, sizes
 from harness.client import Client, encode_request
-from harness.load import HANDSHAKES_S, Comparison, Wrk, add_comparison_options
+from harness.load import Comparison, Wrk, add_comparison_options
 from harness.nodes import ONE_WORKER, WAIT, Node, find_leader, route, start_cluster, start_node, time_until_refused
 from harness.processes import check, enter, free_port, repeating, run, temporary_path, until
 from harness.report import print_heading, print_row, show, summarize, time_ms
@@ -68,8 +68,8 @@ def cpu(options: argparse.Namespace) -> None:
         headers = {"accept-encoding": encodings}
         if encodings != "identity":
             wait_for_compression(Client(tls_port, "localhost"), path, headers)
-        loads = [Wrk(server, [encode_request(path, headers)], f"https://127.0.0.1:{port}/", connections=16,
-                     idle_s=HANDSHAKES_S) for server, port in ((nginx, nginx_port), (node, tls_port))]
+        loads = [Wrk(server, [encode_request(path, headers)], f"https://127.0.0.1:{port}/", connections=16)
+                 for server, port in ((nginx, nginx_port), (node, tls_port))]
         table.add(name, *loads)
     print()
 
