@@ -145,7 +145,8 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
         text += &format!("  {from} -> {to}");
         // The share is 0 if all examples are older than the period for which it is measured.
         if reroute.share > 0.0 {
-            text += &format!(": {}", number::share(reroute.share));
+            let bound = if reroute.is_upper_bound { "up to " } else { "" };
+            text += &format!(": {bound}{}", number::share(reroute.share));
         }
         text += &format_example(&reroute.examples);
         text.push('\n');
@@ -308,12 +309,21 @@ mod tests {
                     "share": 0.004,
                     "examples": ["GET a/v1", "GET a/v2"],
                 },
+                {
+                    "from": "gold",
+                    "to": "free",
+                    "samples": 1,
+                    "share": 0.002,
+                    "is_upper_bound": true,
+                    "examples": [],
+                },
             ],
         });
         let want = "Requests that would lose a protection:
   pay -> cards loses the policy keys: 2.1 % of recent requests, such as GET a/pay
 Recent requests that would get another route:
   legacy -> (no route): 0.4 %, such as GET a/v1
+  gold -> free: up to 0.2 %
 ";
         let text = format_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains(want), "{text}");

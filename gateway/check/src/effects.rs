@@ -14,7 +14,7 @@ use model::{
 };
 
 use self::mismatches::Mismatches;
-use self::stand_ins::{Filled, ServedBy};
+use self::stand_ins::StandIns;
 use crate::{
     gate::only_revokes_access,
     protection::{
@@ -65,8 +65,7 @@ pub fn effects(
     let Comparison { losses, gaps } = protection::compare(&old, &new, searched);
 
     let configs = [&old_compiled, &new_compiled];
-    let requests = stand_ins::fill(compiled, configs, requests, ServedBy::Old);
-    let mut report = Report::new(visibility, configs, Some([&old, &new]), &requests);
+    let mut report = Report::new(compiled, visibility, configs, Some([&old, &new]), requests);
     for loss in losses {
         report.add_loss(loss, None);
     }
@@ -85,10 +84,15 @@ pub fn reroutes(
     requests: &[RecentRequest],
 ) -> Vec<Reroute> {
     let versions = [before, after].map(|config| compiled.with_routes_of(config));
-    let requests = stand_ins::fill(compiled, versions.each_ref(), requests, ServedBy::New);
-    Report::new(&Visibility::ALL, versions.each_ref(), None, &requests)
-        .into_effects()
-        .reroutes
+    Report::new(
+        compiled,
+        &Visibility::ALL,
+        versions.each_ref(),
+        None,
+        requests,
+    )
+    .into_effects()
+    .reroutes
 }
 
 /// The differences between two configs, by old and new route.
@@ -106,10 +110,11 @@ impl<'s> Report<'s> {
     /// Routes the recent requests by the old and the new config. With the `views` of these, it also
     /// finds lost protections, and the requests that a schema newly refuses.
     fn new(
+        served_by: &CompiledConfig,
         visibility: &'s Visibility,
         configs: [&CompiledConfig; 2],
         views: Option<[&'s View<'s>; 2]>,
-        requests: &[Filled<'_>],
+        requests: &[RecentRequest],
     ) -> Self {
         let mut report = Self {
             visibility,
@@ -121,29 +126,35 @@ impl<'s> Report<'s> {
                 .and_then(Mismatches::new),
         };
         let [old, _] = configs;
-        for [request, for_new] in requests {
-            if visibility.is_all()
-                || request.with_head(|head| old.is_visible(head, visibility)) == Some(true)
-            {
-                report.sampled_weight += request.weight();
-                request.with_head(|head| {
-                    for_new.with_head(|new_head| {
-                        report.compare(configs, views, [head, new_head], request)
-                    })
+        let mut stand_ins = StandIns::new(served_by, configs);
+        for request in requests {
+            let mut variants = stand_ins.variants(request);
+            let is_certain = variants.len() == 1;
+            if !visibility.is_all() {
+                variants.retain(|variant| {
+                    variant.with_head(|head| old.is_visible(head, visibility)) == Some(true)
                 });
+            }
+            if !variants.is_empty() {
+                report.sampled_weight += request.weight();
+            }
+            for variant in &variants {
+                variant.with_head(|head| report.compare(configs, views, head, request, is_certain));
             }
         }
         report
     }
 
+    /// Compares the routes of `head`. Unless it `is_certain`, the request may have been another.
     fn compare(
         &mut self,
         configs: [&CompiledConfig; 2],
         views: Option<[&View<'_>; 2]>,
-        [head, new_head]: [&Head<'_>; 2],
+        head: &Head<'_>,
         request: &RecentRequest,
+        is_certain: bool,
     ) {
-        let routes = [configs[0].matched(head), configs[1].matched(new_head)];
+        let routes = configs.map(|config| config.matched(head));
         let names = routes.map(|matched| Some(&matched?.route.name));
         // A team gets no real requests that the route of another owner may have served.
         let is_shown = names
@@ -151,13 +162,19 @@ impl<'s> Report<'s> {
             .flatten()
             .all(|name| self.visibility.includes(name.as_str()));
         let sample = Sample { request, is_shown };
-        if is_shown && let Some(mismatches) = &mut self.mismatches {
-            mismatches.add(head, request);
-        }
-
         let [from, to] = names.map(|name| Some(visible_name(name?, self.visibility)));
         if from != to {
-            self.rerouted.entry((from, to)).or_default().add(sample);
+            let tally = self.rerouted.entry((from, to)).or_default();
+            tally.add(sample);
+            tally.is_upper_bound |= !is_certain;
+        }
+        if !is_certain {
+            // The search finds the losses of such requests too, without a share.
+            return;
+        }
+
+        if is_shown && let Some(mismatches) = &mut self.mismatches {
+            mismatches.add(head, request);
         }
         if let Some([old, new]) = views
             && let [Some(from), Some(to)] = routes
@@ -199,6 +216,7 @@ impl<'s> Report<'s> {
             .map(|((from, to), tally)| Reroute {
                 samples: tally.samples,
                 share: tally.share(total),
+                is_upper_bound: tally.is_upper_bound,
                 examples: tally.into_examples(Vec::new()),
                 from,
                 to,
@@ -244,6 +262,8 @@ struct Sample<'r> {
 struct Tally {
     samples: usize,
     weight: f64,
+    /// True if some of the requests may belong to another pair.
+    is_upper_bound: bool,
     /// The weight of each description of a request.
     descriptions: BTreeMap<String, f64>,
 }

@@ -4,7 +4,7 @@
 //! proposal avoids the paths of that route. Requirements and teams treat parts of a route
 //! differently, so the search is repeated in each of their host prefixes.
 
-mod conditions;
+pub(crate) mod conditions;
 pub(crate) mod host_match;
 pub(crate) mod invented;
 pub(crate) mod overlaps;

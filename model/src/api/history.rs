@@ -239,6 +239,10 @@ pub struct Reroute {
     pub samples: usize,
     /// Their share of all requests of the last one to two hours, from 0 to 1.
     pub share: f64,
+    /// True if fewer requests may move. Their route depends on a value that samples leave out, such
+    /// as a credential.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_upper_bound: bool,
     /// Some of the requests, as `GET api.example/orders/{id}`. The most frequent is first.
     pub examples: Vec<String>,
 }

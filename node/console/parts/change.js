@@ -316,11 +316,11 @@ function review(dialog, plan, back) {
     plan.unprotected?.map(lossNotice),
     question.refusal,
     question.confirmation,
-    plan.reroutes?.map(({ from, to, share, examples }) =>
+    plan.reroutes?.map(({ from, to, share, is_upper_bound, examples }) =>
       notice(
         "warn",
         `Recent requests would go to ${to ?? "no route"} instead of ${from ?? "no route"}`,
-        ` (${percent(share)}):`,
+        ` (${is_upper_bound ? "up to " : ""}${percent(share)}):`,
         h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
       )
     ),

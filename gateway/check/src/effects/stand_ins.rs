@@ -1,99 +1,122 @@
 //! Gives sampled requests stand-ins for the values that samples leave out.
 //!
 //! A sample has no credentials and no long values, so it would miss every route that matches one.
-//! But it knows the route that has served it. A stand-in meets the conditions of a route, and is
-//! only taken if the node's config sends the request to that same route with it.
+//! But it knows the route that has served it. A stand-in is only taken if the node's config sends
+//! the request to that same route with it.
 //!
-//! One stand-in can't tell which part of a regex a value has matched. So a plan counts all or none
-//! of the requests of a narrowed regex. After the change, each sample shows where it has gone.
+//! Several stand-ins can fit and get different routes, as when a regex is narrowed in part. Then
+//! the sample counts for each of these moves, whose shares are upper bounds.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use gateway_core::observe::samples::RecentRequest;
 use gateway_routes::CompiledConfig;
-use model::{Config, Name, Route};
+use model::{Config, Name, route::Match};
 
-use crate::search::invented::{ConditionValues, meet_conditions};
+use crate::search::{
+    conditions::distinguish,
+    invented::{ConditionValues, meet_conditions},
+};
 
-/// The config that has served the sampled requests.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ServedBy {
-    Old,
-    New,
+/// The stand-ins for the requests that one config has served.
+pub(super) struct StandIns<'c> {
+    served_by: &'c CompiledConfig,
+    /// The old and the new config.
+    versions: [&'c CompiledConfig; 2],
+    /// The matches with conditions of the routes that have changed, in both versions.
+    changed: Option<Vec<&'c Match>>,
+    /// The values to try, by the route that has served a request.
+    values: BTreeMap<Option<Name>, Vec<ConditionValues>>,
 }
 
-/// A sampled request, as the old and the new config are to route it.
-pub(super) type Filled<'r> = [Cow<'r, RecentRequest>; 2];
+impl<'c> StandIns<'c> {
+    pub(super) fn new(served_by: &'c CompiledConfig, versions: [&'c CompiledConfig; 2]) -> Self {
+        Self {
+            served_by,
+            versions,
+            changed: None,
+            values: BTreeMap::new(),
+        }
+    }
+
+    /// Returns what the request may have been, once for each pair of an old and a new route.
+    pub(super) fn variants<'r>(
+        &mut self,
+        request: &'r RecentRequest,
+    ) -> Vec<Cow<'r, RecentRequest>> {
+        let unchanged = Cow::Borrowed(request);
+        if !request.lacks_values() {
+            return vec![unchanged];
+        }
+
+        let served_by = self.served_by;
+        let versions = self.versions;
+        let filled = self
+            .values_for(request.route())
+            .iter()
+            .filter_map(|values| request.with_values(&values.headers, &values.query));
+        let mut by_routes = BTreeMap::new();
+        for variant in filled.map(Cow::Owned).chain([unchanged.clone()]) {
+            if route_in(served_by, &variant).as_ref() == request.route() {
+                let routes = versions.map(|config| route_in(config, &variant));
+                by_routes.entry(routes).or_insert(variant);
+            }
+        }
+
+        if by_routes.is_empty() {
+            // An earlier config has served the request.
+            return vec![unchanged];
+        }
+        by_routes.into_values().collect()
+    }
+
+    fn values_for(&mut self, route: Option<&Name>) -> &[ConditionValues] {
+        let [before, after] = self.versions.map(CompiledConfig::config);
+        let changed = self
+            .changed
+            .get_or_insert_with(|| changed_matches(before, after));
+        let served = route.and_then(|name| self.served_by.config().routes.get(name));
+
+        self.values.entry(route.cloned()).or_insert_with(|| {
+            let any = Match::default();
+            let matches = served.map_or_default(|route| route.spec.matches.as_slice());
+            let mut own = Vec::from_iter(matches.iter().filter(|spec| has_conditions(spec)));
+            if own.is_empty() || own.len() < matches.len() {
+                own.push(&any);
+            }
+
+            let parts = distinguish(&own, changed);
+            let all = own.iter().chain(changed.iter()).copied().chain(&parts);
+            all.filter_map(meet_conditions).collect()
+        })
+    }
+}
 
 fn route_in(config: &CompiledConfig, request: &RecentRequest) -> Option<Name> {
     request.with_head(|head| Some(config.matched(head)?.route.name.clone()))?
 }
 
-/// Returns the requests with stand-ins. The values of changed routes come first, so a request
-/// without a route counts as a request of the deleted route that it would otherwise match.
-pub(super) fn fill<'r>(
-    compiled: &CompiledConfig,
-    [before, after]: [&CompiledConfig; 2],
-    requests: &'r [RecentRequest],
-    served_by: ServedBy,
-) -> Vec<Filled<'r>> {
-    let mut of_changed_routes = None;
-    let mut filled = Vec::with_capacity(requests.len());
-    for request in requests {
-        let unchanged = Cow::Borrowed(request);
-        if !request.lacks_values() {
-            filled.push([unchanged.clone(), unchanged]);
-            continue;
-        }
-
-        let changed = of_changed_routes
-            .get_or_insert_with(|| values_of_changed_routes(before.config(), after.config()));
-        let routes = &compiled.config().routes;
-        let served = request.route().and_then(|name| routes.get(name));
-        let own = served.map_or_default(|route| values_of(&route.spec));
-        let candidates = || {
-            let values = changed.iter().chain(&own);
-            values.filter_map(|values| request.with_values(&values.headers, &values.query))
-        };
-        let has_its_route =
-            |one: &RecentRequest| route_in(compiled, one).as_ref() == request.route();
-        // Values that matter to neither config belong to another route.
-        let matters_to = |side, one: &RecentRequest| route_in(side, one) != route_in(side, request);
-
-        let mut fitting = candidates().filter(has_its_route);
-        if let Some(found) = fitting.find(|one| matters_to(before, one) || matters_to(after, one)) {
-            filled.push([Cow::Owned(found.clone()), Cow::Owned(found)]);
-        } else if served_by == ServedBy::New
-            && has_its_route(request)
-            && let Some(found) = candidates().find(|one| matters_to(before, one))
-        {
-            // The stand-in meets the narrowed condition too, but the real value has not.
-            filled.push([Cow::Owned(found), unchanged]);
-        } else {
-            filled.push([unchanged.clone(), unchanged]);
-        }
-    }
-    filled
+fn has_conditions(spec: &Match) -> bool {
+    !spec.headers.is_empty() || !spec.query.is_empty()
 }
 
-/// Returns values for the old matches of the routes whose matches are changed or deleted.
-fn values_of_changed_routes(before: &Config, after: &Config) -> Vec<ConditionValues> {
-    let mut values = Vec::new();
-    for (name, old) in &before.routes {
-        let is_unchanged = after.routes.get(name).is_some_and(|new| {
-            new.spec.matches == old.spec.matches && new.spec.hosts == old.spec.hosts
-        });
-        if !is_unchanged {
-            values.extend(values_of(&old.spec));
+fn changed_matches<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Match> {
+    let mut matches = Vec::new();
+    for (config, other) in [(before, after), (after, before)] {
+        for (name, route) in &config.routes {
+            let is_unchanged = other.routes.get(name).is_some_and(|other| {
+                other.spec.matches == route.spec.matches && other.spec.hosts == route.spec.hosts
+            });
+            if !is_unchanged {
+                matches.extend(
+                    route
+                        .spec
+                        .matches
+                        .iter()
+                        .filter(|spec| has_conditions(spec)),
+                );
+            }
         }
     }
-    values
-}
-
-fn values_of(route: &Route) -> Vec<ConditionValues> {
-    let matches = route.matches.iter();
     matches
-        .filter(|matcher| !matcher.headers.is_empty() || !matcher.query.is_empty())
-        .filter_map(meet_conditions)
-        .collect()
 }

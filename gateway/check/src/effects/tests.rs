@@ -107,49 +107,81 @@ fn shares_come_from_the_weights_of_requests() {
     assert_eq!((unprotected.len(), unprotected[0].share), (1, 0.25));
 }
 
+/// Returns the moves of a request with a withheld `api-key`, as `FROM TO` with `?` for an upper
+/// bound. Routes are regexes for that key. The request has got `route`, before or after the change.
+fn moves_of_a_credential(
+    routes: [&[(&str, &str)]; 2],
+    is_after: bool,
+    route: Option<&str>,
+) -> Vec<String> {
+    let [by_header, by_query] = ["headers", "query"].map(|place| {
+        let [before, after] = routes.map(|routes| {
+            let routes = routes.iter().map(|(name, regex)| {
+                let matches = json!([{place: {"api-key": {"regex": regex}}}]);
+                (*name, json!({"match": matches, "respond": {"status": 200}}))
+            });
+            json!({"routes": Value::from_iter(routes)})
+        });
+        let (before, _) = apply(&Config::default(), &before);
+        let (after, _) = apply(&before, &after);
+        let sample = json!({
+            "method": "GET", "host": "h", "path": "/", "route": route,
+            "query": if place == "query" { "api-key" } else { "" },
+            "headers": if place == "query" { json!([]) } else { json!([["api-key", ""]]) },
+            "listener": "proxy", "port": 80, "is_trusted": false, "weight": 1.0,
+        });
+
+        let compiled = CompiledConfig::new(policies_standard::standard());
+        let serving = if is_after { &after } else { &before };
+        let compiled = compiled.install(serving).unwrap();
+        let samples = [serde_json::from_value(sample).unwrap()];
+        let found = reroutes(&compiled, &before, &after, &samples);
+        Vec::from_iter(found.iter().map(|moved| {
+            let [from, to] =
+                [&moved.from, &moved.to].map(|name| name.as_ref().map_or("none", Name::as_str));
+            format!("{from} {to}{}", if moved.is_upper_bound { "?" } else { "" })
+        }))
+    });
+    assert_eq!(by_header, by_query);
+    by_header
+}
+
 #[test]
-fn requests_leave_a_route_that_matches_a_value_that_samples_lack() {
-    let conditions = |place: &str, value: Value| json!({"match": [{place: {"api-key": value}}], "respond": {"status": 200}});
-    for place in ["headers", "query"] {
-        let gold = conditions(place, json!({"regex": "gold-.+"}));
-        let other = conditions(place, json!({"exact": "other"}));
-        let narrowed = conditions(place, json!({"exact": "gold-1"}));
-        let partly_narrowed = conditions(place, json!({"regex": "gold-[a-m]+"}));
-        let (before, _) = apply(
-            &Config::default(),
-            &json!({"routes": {"gold": gold, "other": other}}),
-        );
+fn a_plan_counts_the_moves_that_depend_on_a_value_that_samples_lack() {
+    const OTHER: (&str, &str) = ("other", "other");
+    let before = [("gold", "gold-[a-z]+"), OTHER];
+    let plan = |after: &[_], route| moves_of_a_credential([&before, after], false, route);
 
-        for (routes, is_foreseen) in [
-            (json!({"other": other}), true),
-            (json!({"gold": narrowed, "other": other}), true),
-            (json!({"gold": partly_narrowed, "other": other}), false),
-        ] {
-            let (after, _) = apply(&before, &json!({"routes": routes}));
-            let moves = |serving: &Config, route: Option<&str>| {
-                let sample = json!({
-                    "method": "GET", "host": "h", "path": "/", "route": route,
-                    "query": if place == "query" { "api-key" } else { "" },
-                    "headers": if place == "query" { json!([]) } else { json!([["api-key", ""]]) },
-                    "listener": "proxy", "port": 80, "is_trusted": false, "weight": 1.0,
-                });
-                let compiled = CompiledConfig::new(policies_standard::standard());
-                let compiled = compiled.install(serving).unwrap();
-                let samples = [serde_json::from_value(sample).unwrap()];
-                let found = reroutes(&compiled, &before, &after, &samples);
-                Vec::from_iter(found.into_iter().map(|moved| (moved.from, moved.to)))
-            };
+    assert_eq!(plan(&[OTHER], Some("gold")), ["gold none"]);
+    assert_eq!(plan(&[OTHER], Some("other")), [""; 0]);
+    assert_eq!(plan(&[("top", "gold-.+")], Some("gold")), ["gold top"]);
+    // The simplest value of the old regex meets the first of these, but not the second.
+    for narrowed in ["gold-[a-m]+", "gold-[n-z]+"] {
+        assert_eq!(plan(&[("gold", narrowed)], Some("gold")), ["gold none?"]);
+    }
 
-            let to_no_route = [(Name::new("gold").ok(), None)];
-            if is_foreseen {
-                assert_eq!(moves(&before, Some("gold")), to_no_route, "a plan");
-            } else {
-                assert_eq!(moves(&after, Some("gold")), []);
-            }
-            assert_eq!(moves(&after, None), to_no_route, "after the change");
-            assert_eq!(moves(&before, Some("other")), []);
-            assert_eq!(moves(&after, Some("other")), []);
-        }
+    let split = [("low", "gold-[a-m].*"), ("high", "gold-[n-y].*")];
+    let all_three = ["gold none?", "gold high?", "gold low?"];
+    assert_eq!(plan(&split, Some("gold")), all_three);
+    let with_new_route = [before[0], ("first", "gold-x+")];
+    assert_eq!(plan(&with_new_route, Some("gold")), ["gold first?"]);
+
+    let widened = [("gold", "gold-.+"), OTHER];
+    assert_eq!(plan(&widened, Some("gold")), [""; 0]);
+    assert_eq!(plan(&widened, None), ["none gold?"]);
+}
+
+#[test]
+fn requests_are_seen_to_have_left_a_route_for_a_value_that_samples_lack() {
+    const OTHER: (&str, &str) = ("other", "other");
+    let before = [("gold", "gold-.+"), OTHER];
+    let seen = |after: &[_], route| moves_of_a_credential([&before, after], true, route);
+
+    let narrowed = [("gold", "gold-[a-m]+"), OTHER];
+    assert_eq!(seen(&narrowed, Some("gold")), [""; 0]);
+    for after in [&narrowed[..], &[OTHER]] {
+        assert_eq!(seen(after, None), ["gold none?"]);
+        assert_eq!(seen(after, Some("other")), [""; 0]);
     }
 }
 

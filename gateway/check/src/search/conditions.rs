@@ -8,6 +8,10 @@ use model::route::{Match, ValueMatch};
 use super::Search;
 use crate::search::path_search::{Spelling, TooComplex, find_value};
 
+/// [`distinguish`] stops when it has this many parts, or after this many steps of automata.
+const PARTS_MAX: usize = 64;
+const STEPS_MAX: usize = 4_000_000;
+
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Field<'m> {
     /// The name is in lower case.
@@ -59,10 +63,16 @@ pub(super) struct Conditions<'m>(BTreeMap<Field<'m>, FieldConditions<'m>>);
 impl<'m> Conditions<'m> {
     pub(super) fn meeting(matches: &[&'m Match]) -> Self {
         let mut conditions = Self::default();
-        for (field, condition) in matches.iter().copied().flat_map(fields) {
-            conditions.0.entry(field).or_default().met.push(condition);
+        for spec in matches {
+            conditions.meet(spec);
         }
         conditions
+    }
+
+    fn meet(&mut self, spec: &'m Match) {
+        for (field, condition) in fields(spec) {
+            self.0.entry(field).or_default().met.push(condition);
+        }
     }
 
     /// Returns each way in which a request could also miss `other`.
@@ -97,6 +107,41 @@ impl<'m> Conditions<'m> {
         }
         Ok(Some(values))
     }
+}
+
+/// Splits the values that `matches` accept into parts that `others` treat differently. Returns a
+/// match with exact values for each part.
+pub(crate) fn distinguish(matches: &[&Match], others: &[&Match]) -> Vec<Match> {
+    let search = Search::new(&[], 0);
+    let mut steps = 0;
+    let mut parts = Vec::from_iter(matches.iter().map(|spec| Conditions::meeting(&[spec])));
+    let mut solutions = Vec::new();
+
+    for other in others {
+        if parts.len() >= PARTS_MAX {
+            break;
+        }
+        let mut smaller = Vec::new();
+        for mut part in parts {
+            smaller.extend(part.missing(other));
+            part.meet(other);
+            smaller.push(part);
+        }
+
+        parts = Vec::new();
+        let mut found = Vec::new();
+        for part in smaller {
+            if steps > STEPS_MAX {
+                return solutions;
+            }
+            if let Ok(Some(solution)) = part.solve(&search, &mut steps) {
+                parts.push(part);
+                found.push(solution);
+            }
+        }
+        solutions = found;
+    }
+    solutions
 }
 
 fn fields(spec: &Match) -> impl Iterator<Item = (Field<'_>, &ValueMatch)> {

@@ -192,6 +192,7 @@ pub(crate) fn reroutes(edit: Edit, urls: &BTreeSet<Url>) -> Vec<Reroute> {
             to: to.map(to_name),
             samples: 1,
             share: 1.0,
+            is_upper_bound: false,
             examples: Vec::new(),
         })
         .collect()
