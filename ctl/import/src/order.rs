@@ -10,6 +10,7 @@
 //! - If neither is possible, the losing route refuses the requests of the other rule.
 
 mod boundary;
+mod folders;
 mod literals;
 mod regexes;
 
@@ -43,9 +44,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
 
     remove_idle_placeholders(&mut rules);
     boundary::resolve(&mut rules, output);
-    for rule in &mut rules {
-        literals::preserve(rule, output);
-    }
+    literals::preserve(&mut rules, output);
     solve_conflicts(&mut rules, &mut output.findings);
 
     rules.retain(|rule| !rule.conditions.is_empty());
@@ -297,9 +296,9 @@ impl Conflict {
         if winner.path.is_regex() || loser.path.is_regex() {
             // Two regexes can be put into any order.
             let converted = if winner.path.is_regex() {
-                regexes::convert(&mut rules[self.loser], self.loser_condition)
+                regexes::convert(rules, self.loser, self.loser_condition)
             } else {
-                regexes::convert(&mut rules[self.winner], self.winner_condition)
+                regexes::convert(rules, self.winner, self.winner_condition)
             };
             if converted.is_none() {
                 self.refuse(rules, &winner, findings);
@@ -451,7 +450,11 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
         return None;
     }
 
-    if let Some(prefix) = rule.new_prefix() {
+    if let Some(folder) = folders::find_top_folder(rule, &from.path)
+        && matches!(&to.path, Path::Exact(path) if path == folder)
+    {
+        folders::redirect_to_slash(&mut copy, folder);
+    } else if let Some(prefix) = rule.new_prefix() {
         match narrow_rewrite(prefix, &from.path, &to.path) {
             Some(rewrite) => copy.treatment.rewrite = rewrite,
             None if rule.problems.is_empty() => return None,

@@ -54,13 +54,20 @@ server {
     location /downloads/ {
         alias DOWNLOADS/;
     }
+    location /docs {
+        alias MANUAL;
+    }
     location /api/ {
         proxy_pass http://127.0.0.1:API;
     }
+    MORE
 }
 """
+# A regex location makes the import turn the prefixes into regexes too.
+REGEX_LOCATION = r"location ~ /\. { deny all; }"
 NAVIGATIONS = ("/", "/index.html", "/?a=1", "/orders/42", "/help", "/help/", "/help/index.html", "/robots.txt",
                "/assets/app-1.js", "/assets/missing.js", "/downloads/a%20b.txt", "/downloads/missing.txt",
+               "/downloads", "/docs", "/docs?a=1", "/docs/", "/docs/setup", "/docs/setup/",
                "/api/orders?page=2", "/api/", "/apiary")
 
 # The requirement for pip, and the folder of the app in its wheel.
@@ -157,11 +164,13 @@ def conditions(options: argparse.Namespace) -> None:
     conclude("responses to ranges and conditions", options.requests, differences)
 
 
-def imported(_options: argparse.Namespace) -> None:
+def compare_import(what: str, more: str) -> None:
+    """Imports the usual config with `more` directives, and compares the responses with nginx."""
     root = write_folder({"index.html": b"app", "help/index.html": b"help", "robots.txt": b"robots",
                          "assets/app-1.js": b"script"})
     port, api_port, node = free_port(), free_port(), start_node()
-    values = {"PORT": port, "API": api_port, "ROOT": root, "DOWNLOADS": write_folder({"a b.txt": b"download"})}
+    values = {"PORT": port, "API": api_port, "ROOT": root, "DOWNLOADS": write_folder({"a b.txt": b"download"}),
+              "MANUAL": write_folder({"index.html": b"manual", "setup/index.html": b"setup"}), "MORE": more}
     server = USUAL_CONFIG
     for placeholder, value in values.items():
         server = server.replace(placeholder, str(value))
@@ -180,7 +189,12 @@ def imported(_options: argparse.Namespace) -> None:
         expected, got = (send(client, method, path, headers) for client in (Client(port), node.client()))
         if got != expected:
             differences.append(f"{method} {path}: nginx {expected}, Phalanx {got}")
-    conclude("responses of the imported config", len(requests), differences)
+    conclude(f"responses of {what}", len(requests), differences)
+
+
+def imported(_options: argparse.Namespace) -> None:
+    compare_import("the imported config", "")
+    compare_import("the imported config with a regex location", REGEX_LOCATION)
 
 
 def release_app(node: Node, release: int) -> None:

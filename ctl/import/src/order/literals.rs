@@ -8,19 +8,32 @@ use super::regexes;
 use crate::{Effect, output::Output, path::Path, rule::Rule};
 
 /// Turns paths that look like patterns into regexes, and removes methods such as `ANY`.
-pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
-    while let Some(index) = find_apparent_pattern(rule) {
+pub(super) fn preserve(rules: &mut Vec<Rule>, output: &mut Output) {
+    // A conversion can append a rule, whose path needs a conversion too.
+    let mut rule_index = 0;
+    while rule_index < rules.len() {
+        convert_apparent_patterns(rules, rule_index, output);
+        remove_method_wildcards(&mut rules[rule_index], output);
+        rule_index += 1;
+    }
+}
+
+fn convert_apparent_patterns(rules: &mut Vec<Rule>, rule_index: usize, output: &mut Output) {
+    while let Some(index) = find_apparent_pattern(&rules[rule_index]) {
+        let rule = &rules[rule_index];
         let text = "a path seems to have a wildcard or a placeholder, but is compared literally. \
                     If you meant a pattern, use `prefix` or `template`";
         output.report(Effect::Step, &rule.position, text, rule);
-        if regexes::convert(rule, index).is_none() {
+        if regexes::convert(rules, rule_index, index).is_none() {
             // A closed rule has no rewrite, so the next conversion succeeds.
-            rule.close_itself(
+            rules[rule_index].close_itself(
                 "the prefix of such a path can't be replaced. Use `request.path.full`",
             );
         }
     }
+}
 
+fn remove_method_wildcards(rule: &mut Rule, output: &mut Output) {
     for mut condition in std::mem::take(&mut rule.conditions) {
         let is_for_all_methods = condition.methods.is_empty();
         condition

@@ -1,6 +1,6 @@
 //! Turns paths into regexes, and changes the rank of a regex without changing its matches.
 
-use super::literals;
+use super::{folders, literals};
 use crate::{
     path::Path,
     rule::{Condition, Rewrite, Rule},
@@ -8,8 +8,12 @@ use crate::{
 };
 
 /// Converts the path of a condition to a regex. Returns `None` if the rule is open, and its
-/// rewrite needs a prefix.
-pub(super) fn convert(rule: &mut Rule, index: usize) -> Option<()> {
+/// rewrite needs a prefix. May append a rule for the redirect of a site.
+pub(super) fn convert(rules: &mut Vec<Rule>, rule_index: usize, index: usize) -> Option<()> {
+    let redirect = folders::split_off_redirect(&mut rules[rule_index]);
+    rules.extend(redirect);
+
+    let rule = &mut rules[rule_index];
     if rule.new_prefix().is_some() {
         let converted = prefix_to_regex(rule);
         if converted.is_some() || rule.problems.is_empty() {

@@ -57,12 +57,12 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     config
 }
 
-/// Gives each site an `index.html` instead of the files that `from` names.
+/// Gives each site `index.html` and `sub/index.html` instead of the files that `from` names.
 fn assume_uploads(document: &mut Document, config: &mut Config) {
     for ((kind, name), doc) in &mut document.objects {
         if *kind == Kind::Site {
             let holder = config.holder_of(name);
-            let files = [("index.html", b"page".as_slice())];
+            let files = ["index.html", "sub/index.html"].map(|path| (path, b"page".as_slice()));
             let digest = config.contents.assume_files(&holder, files).unwrap();
 
             let mut site: Value = serde_json::from_slice(doc).unwrap();

@@ -2,6 +2,7 @@
 
 use gateway_proxy::CompiledConfig;
 use import::{Effect, Imported, Options};
+use model::api::ExplainRequest;
 use serde_json::{Value, json};
 
 use crate::{config, route};
@@ -14,13 +15,34 @@ fn server(text: &str) -> Imported {
     import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap()
 }
 
+fn compile(imported: &Imported) -> CompiledConfig {
+    CompiledConfig::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap()
+}
+
 /// Returns the route for a path.
 fn get(imported: &Imported, path: &str) -> Value {
-    let compiled = CompiledConfig::new(policies_standard::standard())
-        .install(&config(&imported.document, &[]))
-        .unwrap();
-    let name = route(&compiled, "GET", &format!("http://a.example{path}")).unwrap();
+    let url = format!("http://a.example{path}");
+    let name = route(&compile(imported), "GET", &url).unwrap();
     imported.value["routes"][name.as_str()].clone()
+}
+
+/// Asserts how the action for a path begins, in the words of `route explain`. The redirect of a
+/// route counts like the redirect of a site.
+#[track_caller]
+fn assert_action(imported: &Imported, path: &str, want: &str) {
+    let request = ExplainRequest {
+        method: "GET".to_owned(),
+        url: format!("http://a.example{path}"),
+        ..ExplainRequest::default()
+    };
+    let action = match get(imported, path)["redirect"]["path"]["full"].as_str() {
+        Some(location) => format!("redirect to {location}"),
+        None => compile(imported).explain(&request).action.unwrap(),
+    };
+    let document = &imported.document;
+    assert!(action.starts_with(want), "{path}: {action}\n{document}");
 }
 
 /// Returns the site for a path, or null.
@@ -129,6 +151,54 @@ fn a_site_gets_only_the_files_of_its_location() {
         assert_eq!(get(&imported, path)["request"]["path"], rewrite, "{path}");
     }
     assert_eq!(get(&imported, "/settings.py")["upstream"], "app");
+}
+
+#[test]
+fn a_folder_redirects_to_its_slash_with_and_without_a_regex_location() {
+    for (locations, top_folder) in [
+        (
+            "location /docs { alias /srv/manual; }",
+            "redirect to /docs/",
+        ),
+        ("location /docs { root /srv; }", "redirect to /docs/"),
+        (
+            "root /srv; location /docs { } location /docs/ { expires 1d; }",
+            "redirect to /docs/",
+        ),
+        // These locations don't match `/docs`.
+        ("location /docs/ { alias /srv/manual/; }", "forward to app"),
+        ("location /docs/ { root /srv; }", "forward to app"),
+    ] {
+        for regex in ["", r"location ~ /\. { deny all; }"] {
+            let imported = server(&format!(
+                "location / {{ proxy_pass http://app; }} {locations} {regex}"
+            ));
+            assert_action(&imported, "/docs", top_folder);
+            assert_action(&imported, "/docs/", "serve /index.html");
+            assert_action(&imported, "/docs/sub", "redirect to /docs/sub/");
+            assert_action(&imported, "/docs/sub/", "serve /sub/index.html");
+        }
+    }
+}
+
+#[test]
+fn the_redirect_of_a_folder_has_the_checks_and_headers_of_its_location() {
+    let imported = server(
+        r"location /docs { alias /srv/manual; allow 10.0.0.0/8; deny all; expires 1d; }
+          location ~ /\. { deny all; }",
+    );
+    let redirect = get(&imported, "/docs");
+    let files = get(&imported, "/docs/a");
+    assert_eq!(redirect["redirect"]["status"], 301);
+    assert_eq!(redirect["policies"][0], "ip");
+    assert_eq!(redirect["response"], files["response"]);
+}
+
+#[test]
+fn a_regex_location_wins_against_the_redirect_of_a_folder() {
+    let imported = server("location /docs { alias /srv/manual; } location ~ cs$ { return 204; }");
+    assert_eq!(get(&imported, "/docs")["respond"]["status"], 204);
+    assert_eq!(site(&imported, "/docs/a")["from"], "/srv/manual");
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn parse(regex: &str, ignores_case: bool) -> Option<Hir> {
     base::regex::parse(&format!("{flags}{body}{end}")).ok()
 }
 
-/// Returns the offsets at which a match may start if it stops at one of `ends`.
+/// Returns the offsets at which a match may start if it stops at an offset in `ends`.
 fn find_starts(regex: &Hir, ends: Offsets, tail: &[u8]) -> Offsets {
     if ends == 0 {
         return 0;

@@ -35,7 +35,7 @@ const PATH_VARIABLES: &str = "uri document_uri request_filename";
 /// A location with its parents, outermost first.
 type Chain<'n> = Vec<Step<'n>>;
 
-/// The locations of a server, as seen from one that serves files.
+/// The locations of a server, as seen from a location that serves files.
 pub(super) struct Locations<'n> {
     server: &'n Directive,
     all: Vec<Chain<'n>>,
