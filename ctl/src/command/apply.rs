@@ -3,9 +3,8 @@
 use clap::Args;
 use model::{
     Kind,
-    api::{ApplyRequest, CommonParameters},
+    api::{ApplyRequest, CommonParameters, WriteResult},
 };
-use model_files::MergedDocument;
 
 use crate::{
     client::Client,
@@ -60,21 +59,37 @@ pub(super) fn parse_kept_kind(text: &str) -> Result<Kind, String> {
 }
 
 impl Document {
-    /// Reads the documents and the files that they name, and prints the warnings about those.
-    fn read(&self) -> Result<MergedDocument, CommandError> {
+    /// Reads the documents and the files that they name. Then plans or applies them.
+    async fn send(
+        &self,
+        global: &Global,
+        parameters: CommonParameters,
+        base: Option<u64>,
+        dry_run: bool,
+    ) -> Result<WriteResult, CommandError> {
         let merged = input::document(&self.file, &self.values)?;
         output::warn(&merged.warnings);
-        Ok(merged)
-    }
 
-    fn request(&self, json: Option<String>) -> ApplyRequest {
-        ApplyRequest {
-            document: json.unwrap_or_default(),
-            prune: self.prune,
-            keep: self.keep.clone(),
-            dry_run: false,
-            versions: Vec::new(),
-        }
+        let client = announce_cluster(global)?;
+        let change = DocumentChange {
+            client: &client,
+            request: ApplyRequest {
+                document: merged.json.unwrap_or_default(),
+                prune: self.prune,
+                keep: self.keep.clone(),
+                dry_run: false,
+                versions: Vec::new(),
+            },
+            files: &merged.files,
+            parameters,
+            base,
+        };
+        let result = if dry_run {
+            change.plan().await
+        } else {
+            change.apply().await
+        };
+        result.map_err(|error| error.locate(&merged.origins))
     }
 }
 
@@ -118,22 +133,15 @@ pub(crate) struct Apply {
 impl Apply {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let merged = self.document.read()?;
-        let client = announce_cluster(global)?;
-        let change = DocumentChange {
-            client: &client,
-            request: self.document.request(merged.json),
-            files: &merged.files,
-            parameters: self.guard_options.parameters(&self.write_options, global),
-            base: self.base,
-        };
-
-        let locate = |error: CommandError| error.locate(&merged.origins);
+        let parameters = self.guard_options.parameters(&self.write_options, global);
+        let sending = self
+            .document
+            .send(global, parameters, self.base, self.dry_run);
+        let result = Box::pin(sending).await?;
         if self.dry_run {
-            return report_plan(global.output, &change.plan().await.map_err(locate)?);
+            return report_plan(global.output, &result);
         }
-        let applied = change.apply().await.map_err(locate)?;
-        self.guard_options.report(global, &applied).await
+        self.guard_options.report(global, &result).await
     }
 }
 
@@ -150,19 +158,8 @@ pub(crate) struct Plan {
 impl Plan {
     /// Shows all objects that would change, with their changed fields.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let merged = self.document.read()?;
-        let client = announce_cluster(global)?;
-        let change = DocumentChange {
-            client: &client,
-            request: self.document.request(merged.json),
-            files: &merged.files,
-            parameters: CommonParameters::default(),
-            base: None,
-        };
-        let planned = change
-            .plan()
-            .await
-            .map_err(|error| error.locate(&merged.origins))?;
+        let parameters = CommonParameters::default();
+        let planned = Box::pin(self.document.send(global, parameters, None, true)).await?;
 
         report_plan(global.output, &planned)?;
         if self.exit_code && !planned.steps.is_empty() {

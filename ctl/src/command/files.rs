@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use model::{
     Kind,
-    api::{FilesRequest, Object, PutRuleSet, PutSchema},
+    api::{CommonParameters, FilesRequest, Object, PutRuleSet, PutSchema, WriteResult},
     files::Texts,
 };
 use serde_json::Value;
@@ -31,6 +31,38 @@ use crate::{
 /// The fields that a node adds to an object, to describe its files.
 const FACTS: [&str; 3] = ["files", "file_count", "bytes"];
 
+/// The options that `set` has for all kinds with files.
+#[derive(Debug, Args)]
+pub(crate) struct SetOptions {
+    /// Only show the changes, without uploading or applying them.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    write_options: WriteOptions,
+    #[command(flatten)]
+    guard_options: GuardOptions,
+}
+
+impl SetOptions {
+    /// Returns the options as parameters of a request.
+    pub(crate) fn parameters(&self, global: &Global) -> CommonParameters {
+        self.guard_options.parameters(&self.write_options, global)
+    }
+
+    /// Prints the result of the dry run or of the write.
+    pub(crate) async fn report(
+        &self,
+        global: &Global,
+        result: &WriteResult,
+    ) -> Result<(), CommandError> {
+        if self.dry_run {
+            report_plan(global.output, result)
+        } else {
+            self.guard_options.report(global, result).await
+        }
+    }
+}
+
 /// The options of `set`, for a schema or a rule set.
 #[derive(Debug, Args)]
 pub(crate) struct Set {
@@ -39,17 +71,12 @@ pub(crate) struct Set {
     /// File, or folder with files. Repeat it for several. `-` is standard input.
     #[arg(short, long = "file", value_name = "FILE|FOLDER", required = true)]
     files: Vec<String>,
-    /// Only show the changes, without applying them.
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    write_options: WriteOptions,
-    #[command(flatten)]
-    guard_options: GuardOptions,
+    options: SetOptions,
 }
 
 impl Set {
-    /// Reads the files, and warns of those that are left out.
+    /// Reads the files, and warns of the files that are left out.
     pub(crate) fn read(&self, kind: Kind) -> Result<Texts, CommandError> {
         let mut warnings = Vec::new();
         let texts = model_files::read_texts(kind, &self.files, &mut warnings);
@@ -67,8 +94,8 @@ impl Set {
     ) -> Result<(), CommandError> {
         let name = parse_name(&self.name)?;
         let request = FilesRequest { files };
-        let common = self.guard_options.parameters(&self.write_options, global);
-        let dry_run = self.dry_run.then_some(true);
+        let common = self.options.parameters(global);
+        let dry_run = self.options.dry_run.then_some(true);
         let call = if kind == Kind::RuleSet {
             Call::new(&PutRuleSet { name, dry_run }, &request, &common)
         } else {
@@ -81,11 +108,7 @@ impl Set {
         };
 
         let result = global.client()?.send(call).await?;
-        if self.dry_run {
-            report_plan(global.output, &result)
-        } else {
-            self.guard_options.report(global, &result).await
-        }
+        self.options.report(global, &result).await
     }
 }
 

@@ -17,15 +17,12 @@ use crate::{
         files,
         object::{fetch_latest, fetch_team, list},
         upload::DocumentChange,
-        write::{GuardOptions, WriteOptions},
     },
     error::CommandError,
     global::Global,
     input::{field, parse_name},
     output::{
-        self,
-        changes::report_plan,
-        number,
+        self, number,
         table::{Columns, optional},
     },
 };
@@ -87,13 +84,8 @@ pub(crate) struct Set {
     /// How long the assets of earlier versions are still served; 7d by default.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     keep: Option<Duration>,
-    /// Only show the changes, without uploading or applying them.
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    write_options: WriteOptions,
-    #[command(flatten)]
-    guard_options: GuardOptions,
+    options: files::SetOptions,
 }
 
 impl Set {
@@ -124,12 +116,13 @@ impl Set {
             files: std::slice::from_ref(&local),
             parameters: CommonParameters {
                 team: fetch_team(global, &client, name.as_str()).await,
-                ..self.guard_options.parameters(&self.write_options, global)
+                ..self.options.parameters(global)
             },
             base: None,
         };
-        if self.dry_run {
-            return report_plan(global.output, &change.plan().await?);
+        if self.options.dry_run {
+            let planned = change.plan().await?;
+            return self.options.report(global, &planned).await;
         }
 
         // The precondition is only about this site, so other changes can go on during the upload.
@@ -147,7 +140,7 @@ impl Set {
             }
         };
         let applied = Box::pin(change.upload_and_send(write)).await?;
-        self.guard_options.report(global, &applied).await
+        self.options.report(global, &applied).await
     }
 
     /// Applies the options to `spec`, and keeps all other fields.
