@@ -118,7 +118,7 @@ async fn write_files(
 
         let mut written_bytes = 0;
         for chunk in chunks {
-            // The digest is that of the received bytes, so a damaged chunk has no destination.
+            // The digest is computed from the received bytes, so a damaged chunk has no destination.
             let Some(destinations) = pending.remove(&chunk.digest()) else {
                 return Err(invalid_response(
                     "a chunk has another digest than in the list",

@@ -163,7 +163,7 @@ fn find_own_violations(catalog: &Catalog, config: &Config, op: &Op) -> Vec<Viola
     admission::violations(catalog, &alone, &change)
 }
 
-/// Fails if an object is wrong in itself. One that is stored already may break newer rules.
+/// Fails if an object is wrong in itself. An unchanged object may break newer rules.
 fn check_alone(catalog: &Catalog, config: &Config, op: &Op) -> Result<(), ApiError> {
     if config.with_ops(std::slice::from_ref(op)).revision == config.revision {
         return Ok(());

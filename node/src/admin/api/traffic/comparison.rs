@@ -179,8 +179,8 @@ impl Comparer<'_> {
         change.can_cause(&self.past.config, &self.node.catalog, route, harm)
     }
 
-    /// Returns the revisions in the windows that can have caused one of the harms, or have changed
-    /// the same objects. Each has its time in seconds since the Unix epoch.
+    /// Returns the revisions in the windows that can have caused any harm, or have changed the
+    /// same objects. Each has its time in seconds since the Unix epoch.
     async fn find_rivals(
         &self,
         windows: &Windows,
