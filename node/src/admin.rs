@@ -214,7 +214,7 @@ async fn route(
 
     // Public operations ignore the query. They also ignore the body, except for logins.
     let is_public = operation.role.is_none();
-    let bytes_max = operation.body_bytes_max_at(request.uri().path());
+    let bytes_max = operation.body_bytes_max_at(request.uri().path(), caller.role);
     let has_authenticated_body = !is_public && body.size_hint().upper() != Some(0);
     let _login_permit = if operation.is_login {
         Some(admit_login(node, origin)?)

@@ -9,9 +9,10 @@ use model::api::{
 use model_files::MergedDocument;
 
 use crate::{
+    command::upload::{SiteChunks, describe_versions},
     error::CommandError,
     global::Global,
-    input::{self, Origins},
+    input,
     output::{
         self,
         table::{Columns, omitted_rows},
@@ -51,12 +52,13 @@ pub(crate) struct Explain {
 impl Explain {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let (request, origins) = self.read()?;
+        let (mut request, merged) = self.read()?;
         let client = global.client()?;
+        request.versions = describe_versions(&client, &merged.files, SiteChunks::List).await?;
         let explanation = client
             .call_with(&api::Explain {}, &request)
             .await
-            .map_err(|error| error.locate(&origins))?;
+            .map_err(|error| error.locate(&merged.origins))?;
 
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &explanation, |explanation| {
@@ -69,8 +71,8 @@ impl Explain {
         })
     }
 
-    /// Reads the request and its files. Also returns the locations of the document's objects.
-    pub(super) fn read(self) -> Result<(ExplainRequest, Origins), CommandError> {
+    /// Reads the request and its files. Also returns the origins and the files of its document.
+    pub(super) fn read(self) -> Result<(ExplainRequest, MergedDocument), CommandError> {
         let headers = parse_headers(&self.header)?;
         let host = headers
             .iter()
@@ -83,20 +85,18 @@ impl Explain {
             Some(path) => input::read(path)?,
             None => data,
         };
-        let MergedDocument {
-            json: document,
-            origins,
-            ..
-        } = input::document(&self.file, &self.values)?;
+        let mut merged = input::document(&self.file, &self.values)?;
+        output::warn(&merged.warnings);
         let request = ExplainRequest {
             method: self.method,
             url: self.url,
             host,
             headers,
             body,
-            document,
+            document: merged.json.take(),
+            versions: Vec::new(),
         };
-        Ok((request, origins))
+        Ok((request, merged))
     }
 }
 

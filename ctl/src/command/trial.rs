@@ -8,7 +8,14 @@ use model::api::{
 };
 
 use crate::{
-    command::explain::Explain, error::CommandError, global::Global, input, output, text::sanitize,
+    command::{
+        explain::Explain,
+        upload::{SiteChunks, describe_versions},
+    },
+    error::CommandError,
+    global::Global,
+    input, output,
+    text::sanitize,
 };
 
 /// The examples in the help text.
@@ -35,12 +42,14 @@ pub(crate) struct Try {
 impl Try {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
-        let (sample, origins) = self.request.read()?;
+        let (sample, merged) = self.request.read()?;
         let responses = self
             .response
             .iter()
             .map(|text| read_response(text))
             .collect::<Result<_, CommandError>>()?;
+
+        let client = global.client()?;
         let request = TrialRequest {
             method: sample.method,
             url: sample.url,
@@ -49,13 +58,12 @@ impl Try {
             responses,
             write: self.write,
             document: sample.document,
+            versions: describe_versions(&client, &merged.files, SiteChunks::Contents).await?,
         };
-
-        let client = global.client()?;
         let trial = client
             .call_with(&TryRequest {}, &request)
             .await
-            .map_err(|error| error.locate(&origins))?;
+            .map_err(|error| error.locate(&merged.origins))?;
 
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &trial, |trial| {

@@ -5,7 +5,7 @@
 
 mod transfer;
 
-use model::api::{Apply, ApplyRequest, CommonParameters, Consistency, WriteResult};
+use model::api::{Apply, ApplyRequest, CommonParameters, Consistency, PlannedVersion, WriteResult};
 use model_files::LocalFiles;
 
 use self::transfer::Transfer;
@@ -16,6 +16,32 @@ use crate::{
     input::ask_to_unprotect,
     output::changes::describe_loss,
 };
+
+/// The chunks of a site that a node needs.
+#[derive(Clone, Copy)]
+pub(super) enum SiteChunks {
+    /// Only the list of its files.
+    List,
+    /// The contents too, because a trial serves a file.
+    Contents,
+}
+
+/// Returns the `versions` of a request that handles a document without an upload.
+pub(super) async fn describe_versions(
+    client: &Client,
+    all_files: &[LocalFiles],
+    site_chunks: SiteChunks,
+) -> Result<Vec<PlannedVersion>, CommandError> {
+    let mut versions = Vec::new();
+    for files in all_files {
+        let transfer = Transfer::for_plan(client, files);
+        versions.push(match site_chunks {
+            SiteChunks::List => Box::pin(transfer.describe()).await?,
+            SiteChunks::Contents => Box::pin(transfer.describe_with_contents()).await?,
+        });
+    }
+    Ok(versions)
+}
 
 /// A document, with the files whose digests it has.
 pub(super) struct DocumentChange<'a> {
@@ -36,10 +62,7 @@ impl DocumentChange<'_> {
     async fn plan_with(&self, parameters: &CommonParameters) -> Result<WriteResult, CommandError> {
         let mut request = self.request.clone();
         request.dry_run = true;
-        for files in self.files {
-            let version = Transfer::for_plan(self.client, files).describe().await?;
-            request.versions.push(version);
-        }
+        request.versions = describe_versions(self.client, self.files, SiteChunks::List).await?;
 
         let call = Call::new(&Apply {}, &request, parameters).if_match(self.base);
         self.client.send(call).await

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use model::{
     Name,
     api::{Counts, FileChanges, Reroute, Step, Unprotected, Verb, WriteResult},
-    gate,
+    duration, gate,
 };
 use serde_json::Value;
 
@@ -221,6 +221,16 @@ fn format_files(files: &FileChanges, is_detailed: bool) -> String {
             text += &format!("    and {} more\n", total - files.examples.len());
         }
     }
+    if let Some(kept) = &files.kept_assets {
+        let assets = match kept.count {
+            1 => "1 deleted asset is".to_owned(),
+            count => format!("{} deleted assets are", number::count(count as u64)),
+        };
+        let keep = duration::format(kept.keep);
+        text += &format!(
+            "  {assets} still served for {keep} after this change; `keep: 0s` ends that\n"
+        );
+    }
     text
 }
 
@@ -366,7 +376,13 @@ Recent requests that would get another route:
             "name": "shop",
             "before": {"digest": "a".repeat(64)},
             "after": {"digest": "b".repeat(64)},
-            "files": {"added": 1, "changed": 1, "deleted": 1, "examples": ["+ a.js", "- b.js"]},
+            "files": {
+                "added": 1,
+                "changed": 1,
+                "deleted": 1,
+                "examples": ["+ a.js", "- b.js"],
+                "kept_assets": {"count": 1, "keep": "7d"},
+            },
         });
         let counts = Counts::from_iter([Verb::Update]);
         let want = "update site shop
@@ -375,6 +391,7 @@ Recent requests that would get another route:
     + a.js
     - b.js
     and 1 more
+  1 deleted asset is still served for 7d after this change; `keep: 0s` ends that
 ";
         assert_eq!(
             steps(&[serde_json::from_value(step).unwrap()], counts, |_| true),

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CONFIG_READ;
-use crate::{Name, Revision};
+use super::{CONFIG_READ, PlannedVersion};
+use crate::{Name, Revision, document::DOCUMENT_BYTES_MAX};
 
 crate::operations! {
     /// Explain which route would take a request, why the others don't, and what its policies
     /// decide.
     Explain: POST "/v1/explain", Viewer, ExplainRequest => 200 Explanation, common = CONFIG_READ,
-        admits_teams = true;
+        body_bytes_max = DOCUMENT_BYTES_MAX, admits_teams = true;
     /// Explain which TCP route would take a connection, and why the others don't.
     ExplainTcp: POST "/v1/explain/tcp", Viewer, TcpExplainRequest => 200 TcpExplanation;
 }
@@ -37,6 +37,9 @@ pub struct ExplainRequest {
     /// the role operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
+    /// The versions of files that `document` names, but that are not uploaded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<PlannedVersion>,
 }
 
 /// The response to an [`ExplainRequest`].

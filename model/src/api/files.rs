@@ -1,6 +1,6 @@
 //! Operations on the files of schemas, rule sets and sites (docs/reference/files.md#uploads).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -116,12 +116,12 @@ pub struct UploadRequest {
     pub alongside: Vec<Digest>,
 }
 
-/// A version that a dry run assumes, although it is not uploaded.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+/// A version that a dry run, an explanation or a trial assumes, although it is not uploaded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedVersion {
     /// The digest of the version.
     pub digest: Digest,
-    /// The missing chunks of its list. For a schema or a rule set, also those of its files.
+    /// The missing chunks of its list and its files. Only a trial needs the files of a site.
     pub chunks: Vec<Chunk>,
 }
 
@@ -145,4 +145,17 @@ pub struct FileChanges {
     pub deleted: usize,
     /// The first 20 of these files, as `+ PATH`, `~ PATH` or `- PATH`.
     pub examples: Vec<String>,
+    /// The deleted files that a site still serves, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_assets: Option<KeptAssets>,
+}
+
+/// Deleted files below `assets`, which a site still serves for open tabs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeptAssets {
+    /// The number of these files.
+    pub count: usize,
+    /// How long they are served after the change.
+    #[serde(with = "crate::duration::Text")]
+    pub keep: Duration,
 }

@@ -190,9 +190,10 @@ impl Declaration {
 
     /// Returns the maximum size of the body of a request for this path, in bytes. The operation
     /// that writes objects of any kind has a high limit. That limit applies only to certificates,
-    /// whose revocation lists can be large.
-    pub fn body_bytes_max_at(&self, path: &str) -> usize {
-        if self.is_in_path("kind") && !self.has_kind_at(path, Kind::Certificate) {
+    /// whose revocation lists can be large. A role below operator never gets a high limit.
+    pub fn body_bytes_max_at(&self, path: &str, role: Role) -> usize {
+        let is_small_kind = self.is_in_path("kind") && !self.has_kind_at(path, Kind::Certificate);
+        if is_small_kind || role < Role::Operator {
             return self.body_bytes_max.min(BODY_BYTES_MAX);
         }
         self.body_bytes_max

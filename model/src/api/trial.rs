@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CONFIG_READ;
-use crate::Name;
+use super::{CONFIG_READ, PlannedVersion};
+use crate::{Name, document::DOCUMENT_BYTES_MAX};
 
 crate::operations! {
     /// Show how a route handles a request and its response.
     TryRequest: POST "/v1/try", Operator, TrialRequest => 200 Trial,
-        common = CONFIG_READ, has_document = true;
+        common = CONFIG_READ, has_document = true, body_bytes_max = DOCUMENT_BYTES_MAX;
 }
 
 /// A request for a trial. The node runs all of its checks and changes on it, but counts nothing.
@@ -38,6 +38,9 @@ pub struct TrialRequest {
     pub write: bool,
     /// A document, as for `POST /v1/apply`. The trial runs as if it were applied.
     pub document: Option<String>,
+    /// The versions of files that `document` names, but that are not uploaded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<PlannedVersion>,
 }
 
 /// The response of a target in a trial.

@@ -79,12 +79,20 @@ const showLines = (lines) =>
   );
 
 /** @param {Api.FileChanges} files */
-function showFiles({ added, changed, deleted, examples }) {
+function showFiles({ added, changed, deleted, examples, kept_assets: kept }) {
   const lines = examples.map((line) => /** @type {Line} */ ({ sign: line[0], text: line.slice(2) }));
   if (added + changed + deleted > lines.length) lines.push({ sign: "…", text: "" });
   return [
     h("p", {}, `Files: ${count(added)} added, ${count(changed)} changed, ${count(deleted)} deleted`),
     showLines(lines),
+    kept && h(
+      "p",
+      {},
+      plural(kept.count, "deleted asset is", "deleted assets are"),
+      ` still served for ${kept.keep} after this change. `,
+      h("code", {}, "keep: 0s"),
+      " ends that.",
+    ),
   ];
 }
 

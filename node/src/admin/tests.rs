@@ -496,7 +496,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         assert_eq!(&status_line, b"HTTP/1.1 100");
         stalled.push(stream);
     }
-    let too_large = ask(&data, Method::POST, "/v1/explain", &[], long)
+    let too_large = ask(&data, Method::POST, "/v1/explain/tcp", &[], long)
         .await
         .unwrap();
     assert_eq!(too_large.0, StatusCode::PAYLOAD_TOO_LARGE);

@@ -27,6 +27,8 @@ const BACKOFF: Backoff = Backoff {
 };
 /// How often an upload starts over, because the cluster has deleted chunks that it relied on.
 const RESTARTS_MAX: u32 = 2;
+/// The maximum size of a site's missing chunks that the request for a trial carries.
+const TRIAL_BYTES_MAX: u64 = 16 << 20;
 
 /// The digest and the size of a chunk.
 type SizedChunk = (Digest, u64);
@@ -66,6 +68,18 @@ impl<'a> Transfer<'a> {
         Ok(PlannedVersion {
             digest: self.files.digest(),
             chunks: self.read(&self.in_order(&missing))?,
+        })
+    }
+
+    /// Like [`Self::describe`], but includes the missing contents of a site, unless they are large.
+    pub(super) async fn describe_with_contents(&self) -> Result<PlannedVersion, CommandError> {
+        let missing = self.in_order(&self.find_missing().await?);
+        if total_bytes(&missing) > TRIAL_BYTES_MAX {
+            return self.describe().await;
+        }
+        Ok(PlannedVersion {
+            digest: self.files.digest(),
+            chunks: self.read(&missing)?,
         })
     }
 

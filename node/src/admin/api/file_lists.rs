@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
-    Config, Kind, Name, PolicyFiles,
-    api::{FileChanges, FoundChunks, GetChunks, ListFiles, ListedFiles},
+    Config, Kind, Name, PolicyFiles, Site,
+    api::{FileChanges, FoundChunks, GetChunks, KeptAssets, ListFiles, ListedFiles},
     files::{Contents, Digest, FileList, ReadError, is_packed},
 };
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ impl Version {
     }
 }
 
-/// Returns the config, and the files of one of its objects that the caller may see.
+/// Returns the config, and the files of an object that the caller may see.
 async fn find(
     node: &Node,
     call: &Context,
@@ -132,8 +132,30 @@ pub(super) fn compare(
         Some(doc) => Some(Version::read(config, kind, name, doc).ok()?.list),
         None => Some(FileList::default()),
     });
-    let changes = compare_lists(&old?, &new?);
+    let old = old?;
+    let new = new?;
+
+    let mut changes = compare_lists(&old, &new);
+    if kind == Kind::Site {
+        changes.kept_assets = find_kept_assets(docs, &old, &new);
+    }
     (changes != FileChanges::default()).then_some(changes)
+}
+
+/// Counts the deleted files that a site still serves. The old `assets` and the new `keep` apply.
+fn find_kept_assets(
+    docs: [Option<&[u8]>; 2],
+    old: &FileList,
+    new: &FileList,
+) -> Option<KeptAssets> {
+    let [before, after] = docs.map(|doc| serde_json::from_slice::<Site>(doc?).ok());
+    let assets = before?.assets?;
+    let keep = after?.keep();
+    let count = old
+        .below(&assets)
+        .filter(|(path, _)| !new.files().contains_key(*path))
+        .count();
+    (count > 0 && !keep.is_zero()).then_some(KeptAssets { count, keep })
 }
 
 fn compare_lists(old: &FileList, new: &FileList) -> FileChanges {
@@ -191,6 +213,34 @@ mod tests {
         assert_eq!(changes.examples, ["~ changed", "- deleted", "+ added"]);
         assert_eq!(between(None, Some(&new)).unwrap().added, 3);
         assert_eq!(between(Some(&new), Some(&new)), None);
+    }
+
+    #[test]
+    fn deleted_assets_are_kept_while_the_site_exists_and_has_a_keep() {
+        let name = Name::new("shop").unwrap();
+        let mut config = Config::default();
+        let holder = config.holder_of(&name);
+        let mut store = |paths: &[&str]| {
+            let files = paths.iter().map(|path| (*path, path.as_bytes()));
+            config.contents.assume_files(&holder, files).unwrap()
+        };
+        let first = store(&["assets/old.js", "assets/same.js", "notes.txt"]);
+        let second = store(&["assets/new.js", "assets/same.js"]);
+
+        let old = json!({"digest": first, "assets": "/assets"}).to_string();
+        let kept = |new: Option<Value>| {
+            let new = new.as_ref().map(Value::to_string);
+            let docs = [Some(old.as_bytes()), new.as_deref().map(str::as_bytes)];
+            let changes = compare(&config, Kind::Site, &name, docs).unwrap();
+            json!(changes.kept_assets)
+        };
+        assert_eq!(
+            kept(Some(json!({"digest": second}))),
+            json!({"count": 1, "keep": "7d"})
+        );
+        let withdrawn = json!({"digest": second, "assets": "/assets", "keep": "0s"});
+        assert_eq!(kept(Some(withdrawn)), Value::Null);
+        assert_eq!(kept(None), Value::Null);
     }
 
     #[test]

@@ -585,7 +585,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 }
 
 /// Returns the config as if the caller had uploaded these versions of files.
-fn with_versions(
+pub(super) fn with_versions(
     mut config: Arc<Config>,
     call: &Context,
     versions: &[PlannedVersion],

@@ -16,7 +16,7 @@ use gateway_proxy::{
 };
 use model::{
     Code, Config, Visibility,
-    api::{Explain, Explanation, Trial, TryRequest},
+    api::{Explain, Explanation, PlannedVersion, Trial, TryRequest},
     cluster::Role,
     document::Document,
     secrets::{self, SecretUse},
@@ -68,7 +68,9 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
         what
     };
     let config = match &request.document {
-        Some(document) => config_with(&node, &call, &description, document).await?,
+        Some(document) => {
+            config_with(&node, &call, &description, document, &request.versions).await?
+        }
         None => {
             if write {
                 record::record(&node, &call, &description, &[]).await?;
@@ -124,7 +126,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
             acquire_permit()?,
         ));
         let description = record::describe(&request.method, &request.url);
-        config = Some(config_with(&node, &call, &description, document).await?);
+        config = Some(config_with(&node, &call, &description, document, &request.versions).await?);
     }
 
     let explaining =
@@ -144,8 +146,9 @@ async fn config_with(
     call: &Context,
     description: &str,
     document: &str,
+    versions: &[PlannedVersion],
 ) -> Result<Config, ApiError> {
-    let current = objects::config(node, call).await?;
+    let current = objects::with_versions(objects::config(node, call).await?, call, versions);
     let (config, uses) =
         apply_document(&node.catalog, &current, &call.caller.visibility, document)?;
     record::record(

@@ -128,6 +128,7 @@ fn check_first_release(shop: &Shop) {
     shop.build(1, "/api/orders");
     let (before, _) = shop.cluster.admin(0).routes();
     shop.gwctl.must(&shop.with_document("plan"));
+    check_preview(shop);
     assert_eq!(shop.stored_chunks(), Vec::<PathBuf>::new());
 
     assert_eq!(shop.apply(), before + 1);
@@ -142,6 +143,18 @@ fn check_first_release(shop: &Shop) {
     }
 
     assert_eq!(shop.apply(), before + 1, "equal files are no change");
+}
+
+/// `route explain` and `route try` use the local files, which the cluster does not have yet.
+fn check_preview(shop: &Shop) {
+    let preview = |verb: &str, path: &str| {
+        let command = format!("route {verb} GET http://{HOST}{path}");
+        shop.gwctl.json(&shop.with_document(&command))
+    };
+    let explanation = preview("explain", "/");
+    assert_eq!(explanation["action"], "serve /index.html of site shop");
+    assert_eq!(preview("try", "/")["response"]["body"], "page 1");
+    assert_eq!(preview("try", "/api/carts")["policy"], "contract");
 }
 
 /// Leaves the first release in the folder `first`.
@@ -210,8 +223,13 @@ fn check_changed_asset(shop: &Shop) {
 }
 
 fn check_revert(shop: &Shop, revision: u64) {
-    shop.gwctl
+    let reverted = shop
+        .gwctl
         .must(&format!("revert {revision} --yes --wait all"));
+    assert!(
+        reverted.contains("1 deleted asset is still served for 7d"),
+        "{reverted}"
+    );
     shop.assert_served(&shop.path("first"));
     assert_eq!(shop.get(2, "/api/orders").status, 200);
     assert_ne!(shop.get(2, "/api/carts").status, 200);

@@ -110,6 +110,14 @@ fn viewers_read_operators_change_the_config_and_admins_change_the_cluster() {
 }
 
 #[test]
+fn a_viewer_can_send_no_large_body() {
+    for operation in operations() {
+        let bytes_max = operation.body_bytes_max_at(operation.path, Role::Viewer);
+        assert!(bytes_max <= 1 << 20, "{}", title(operation));
+    }
+}
+
+#[test]
 fn only_admins_read_or_change_an_sso() {
     for operation in operations().filter(|operation| operation.path.contains("{kind}")) {
         let request = request(operation, "sso", "corp");
