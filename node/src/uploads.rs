@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
-    Code,
+    Code, NodeId,
     files::{
         BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, CHUNK_BYTES, Chunk, ContentsChange, Digest, FileList,
         Holder, Inventory, ListError, ReadError, Texts, disk_bytes,
@@ -41,6 +41,8 @@ const FINISH_RETRIES_MAX: usize = 8;
 const LOG_BYTES_MAX: u64 = 96 << 20;
 /// The disk space that an upload leaves free for other changes.
 const RESERVE_BYTES: u64 = 16 << 20;
+/// With less free disk space, a node takes no more chunks: something else has filled its disk.
+const FREE_BYTES_MIN: u64 = RESERVE_BYTES / 2;
 
 /// Why files can't be stored.
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +142,7 @@ impl Upload {
         inspecting.await.map_err(bug)?
     }
 
-    /// Returns those of these chunks that neither a version of the holder nor this upload has.
+    /// Returns the `digests` that neither a version of the holder nor this upload has.
     pub(crate) async fn find_missing(
         &self,
         mut digests: Vec<Digest>,
@@ -198,13 +200,18 @@ impl Upload {
         let Some((id, _)) = answers.answers.into_iter().find(|(_, free)| *free < needed) else {
             return Ok(());
         };
+        Err(self.disk_full(id, needed))
+    }
+
+    /// Returns the error for a node that has less than `needed_bytes` of free disk space.
+    fn disk_full(&self, id: NodeId, needed_bytes: u64) -> UploadError {
         let reason = format!(
-            "node {} has too little free disk space for these files, which need {} there; nothing \
-             was uploaded",
+            "node {} has too little free disk space: these files need at least {} there. Make \
+             room, and try again",
             self.cluster.name_of(id),
-            size::format(needed.next_multiple_of(1 << 20))
+            size::format(needed_bytes.next_multiple_of(1 << 20))
         );
-        Err(UploadError::refused(Code::Exhausted, reason))
+        UploadError::refused(Code::Exhausted, reason)
     }
 
     /// Adds chunks, in one log entry.
@@ -218,6 +225,14 @@ impl Upload {
         if self.is_finished() {
             return Ok(());
         }
+
+        // A failed write of the log would stop consensus on this node. The other members are not
+        // asked, because a silent member would delay each request.
+        let free = self.cluster.consensus.free_space().await;
+        if free.is_ok_and(|free| free < FREE_BYTES_MIN) {
+            return Err(self.disk_full(self.cluster.identity.node_id, RESERVE_BYTES));
+        }
+
         let digest = self.digest;
         Ok(self
             .commit(ContentsChange::Store { digest, chunks })

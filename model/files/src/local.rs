@@ -88,7 +88,7 @@ impl LocalFiles {
         self.encoded.chunks().map(Chunk::digest).collect()
     }
 
-    /// Returns the digests of the chunks of the files that are listed in one of these `parts`.
+    /// Returns the digests of the chunks of the files that these `parts` list.
     pub fn file_chunks(&self, parts: &BTreeSet<Digest>) -> BTreeSet<Digest> {
         let mut digests = BTreeSet::new();
         for (part, paths) in &self.encoded.parts {
@@ -114,7 +114,7 @@ impl LocalFiles {
             .collect()
     }
 
-    /// Returns a chunk. That of a site's file is read again, and verified.
+    /// Returns a chunk. A chunk of a site's file is read again, and verified.
     ///
     /// # Errors
     /// The file has changed since [`LocalFiles::read`], or the version has no such chunk.
@@ -170,13 +170,13 @@ pub(crate) fn find_files(kind: Kind, path: &Path) -> Result<Vec<PathBuf>, Error>
 }
 
 /// A file on the disk.
-struct Found {
+struct DiskFile {
     /// Its path within the version.
     name: String,
     path: PathBuf,
 }
 
-impl Found {
+impl DiskFile {
     /// Names a file by its path below `folder`.
     fn new(folder: &Path, path: PathBuf) -> Result<Self, Error> {
         let Some(name) = path.strip_prefix(folder).unwrap_or(&path).to_str() else {
@@ -212,7 +212,7 @@ impl Collected {
     }
 
     /// Adds a file whose `contents` stay on the disk.
-    fn add_from_disk(&mut self, file: &Found, contents: &[u8]) -> Result<(), Error> {
+    fn add_from_disk(&mut self, file: &DiskFile, contents: &[u8]) -> Result<(), Error> {
         let path: Arc<Path> = Arc::from(file.path.as_path());
         let mut offset = 0;
         for chunk in self.add_to_list(&file.name, contents)? {

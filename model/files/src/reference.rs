@@ -107,7 +107,7 @@ pub(crate) fn find_including<'r>(
         return None;
     }
 
-    // A link is in its own folder, and also in that of its target.
+    // A link is in its own folder, and also in the folder of its target.
     let path = Path::new(file);
     let parent = path.parent().map(|parent| Path::new(".").join(parent));
     let folder = parent.and_then(|parent| fs::canonicalize(parent).ok());

@@ -73,7 +73,7 @@ pub struct Contents {
     /// The earlier versions, by the name of their site.
     pub(super) earlier: OrdMap<(Name, Digest), EarlierVersion>,
     disk: Option<Arc<dyn ReadChunks>>,
-    /// Chunks that are not on the disk, as those of a plan.
+    /// Chunks that are not on the disk, such as the chunks of a plan.
     in_memory: OrdMap<(Holder, Digest), Chunk>,
 }
 

@@ -16,7 +16,7 @@ use super::{CHUNK_BYTES, Chunk, Digest, FILE_BYTES_MAX, FILES_MAX};
 pub const PATH_BYTES_MAX: usize = 1_024;
 /// The minimum number of files in each part but the last. It limits the size of the root.
 const PART_FILES_MIN: usize = 16;
-/// From then on, one path in so many ends a part.
+/// The average number of further paths until a part ends.
 const PART_END_EVERY: u32 = 16;
 /// A part also ends when it is this large, so that it fits into a chunk.
 const PART_BYTES: usize = CHUNK_BYTES / 2;

@@ -53,7 +53,7 @@ pub enum ContentsChange {
     Store {
         /// The version.
         digest: Digest,
-        /// The chunks. A log entry has them beside the JSON.
+        /// The chunks. A log entry has them next to the JSON.
         #[serde(skip)]
         chunks: Vec<Chunk>,
     },
@@ -141,7 +141,7 @@ impl Contents {
     /// the records that have changed.
     ///
     /// # Errors
-    /// The change does not fit the contents, which then stay as they are.
+    /// The change does not fit the contents, which then stay unchanged.
     pub fn apply(
         &mut self,
         holder: &Holder,

@@ -73,7 +73,7 @@ impl<'p> Room<'p> {
         Err(UploadError::refused(Code::Invalid, reason))
     }
 
-    /// Returns the versions that must go for a new one: those that were used longest ago.
+    /// Returns the versions to evict for a new version, the least recently used first.
     pub(super) fn evict_for(mut self, new: Digest) -> Result<Vec<Digest>, UploadError> {
         self.inventory.add_version(new)?;
         self.check_fits(0)?;

@@ -1,7 +1,7 @@
 //! Gives a member the chunks of the config's files before it gets a snapshot, which only names them.
 //!
-//! The leader offers all chunks on its disk, and uploads those that the member lacks. So a member
-//! that has installed a snapshot has its files, and an interrupted transfer resumes.
+//! The leader offers all chunks on its disk, and uploads the chunks that the member lacks. So a
+//! member that has installed a snapshot has its files, and an interrupted transfer resumes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -105,7 +105,7 @@ pub(super) async fn send(
     Ok(())
 }
 
-/// Uploads chunks in batches. Returns those that can't be read.
+/// Uploads chunks in batches. Returns the chunks that can't be read.
 async fn deliver(
     uploader: &Uploader,
     store: &Arc<ChunkStore>,

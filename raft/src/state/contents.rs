@@ -15,8 +15,8 @@ use model::{
 use super::{FILES, State, history::Past, json, key, record::Step};
 
 impl Past {
-    /// Returns the versions of files that must stay: those that the config uses, and those that the
-    /// revert of the open change needs.
+    /// Returns the versions of files that must stay, because the config uses them or the revert of
+    /// the open change needs them.
     pub fn versions_in_use(&self, holder: &Holder, now: Timestamp) -> BTreeSet<Digest> {
         let mut versions = self.config.versions_in_use(holder, now);
         if self.history.unconfirmed().is_some() {

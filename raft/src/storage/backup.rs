@@ -69,7 +69,7 @@ impl Backup {
     }
 
     /// Leaves the chunks of the config's files out if they are large, and returns them. The caller
-    /// must put them into the folder with this name beside the backup.
+    /// must put them into the folder with this name next to the backup.
     pub fn move_files_aside(&mut self, folder: &str) -> Vec<(Holder, Digest)> {
         self.files.move_aside(folder)
     }

@@ -6,7 +6,7 @@
 //! | byte | rest |
 //! |---|---|
 //! | `c` | a chunk: the length of its file name (u8), that name, and its bytes |
-//! | `s` | the name of the *side folder*, beside the backup, in which the following chunks are |
+//! | `s` | the name of the *side folder*, next to the backup, which has the following chunks |
 //! | `r` | the file name of a chunk in the side folder |
 //! | `e` | nothing. It is the last frame |
 

@@ -319,7 +319,7 @@ impl ChunkStore {
         self.stored.sync_folder(parent.unwrap_or(Path::new(".")))
     }
 
-    /// Writes a chunk again, durably, because no log entry may have it any more.
+    /// Writes a chunk again, durably, because its log entry may have been purged.
     pub(crate) fn repair(&self, holder: &Holder, chunk: &Chunk) -> Result<(), Error> {
         self.put(holder, chunk, 0)?;
         self.sync().map_err(|error| self.io_error(&error))

@@ -106,7 +106,7 @@ impl RestoreSource {
     }
 
     /// Copies the chunks from the data directory that this was read from. Returns the errors of
-    /// those that can't be read.
+    /// the chunks that can't be read.
     ///
     /// # Errors
     /// [`Error::Io`] if `data` can't be written.

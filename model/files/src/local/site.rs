@@ -1,4 +1,4 @@
-//! Finds the files of a site, and refuses those that must not become public.
+//! Finds the files of a site, and refuses files that must not become public.
 
 use std::{ffi::OsStr, fs, io::Read, path::Path};
 
@@ -11,7 +11,7 @@ use memchr::memmem;
 use model::files::{FILE_BYTES_MAX, FILES_MAX, ListError};
 use walkdir::WalkDir;
 
-use super::{Collected, Found};
+use super::{Collected, DiskFile};
 use crate::Error;
 
 /// The only name with a leading dot that is uploaded (RFC 8615).
@@ -49,14 +49,14 @@ pub(super) fn read(root: &Path, collected: &mut Collected) -> Result<(), Error> 
 }
 
 /// Lists the files of a folder, or a single file.
-pub(super) fn find(root: &Path) -> Result<Vec<Found>, Error> {
+pub(super) fn find(root: &Path) -> Result<Vec<DiskFile>, Error> {
     let real_root = fs::canonicalize(root).map_err(|error| Error::unreadable_path(root, &error))?;
     if !real_root.is_dir() {
         if root.file_name().is_some_and(is_hidden) {
             return Ok(Vec::new());
         }
         check_file(root)?;
-        return Ok(vec![Found::single(root)?]);
+        return Ok(vec![DiskFile::single(root)?]);
     }
 
     let mut files = Vec::new();
@@ -104,7 +104,7 @@ pub(super) fn find(root: &Path) -> Result<Vec<Found>, Error> {
         if files.len() >= FILES_MAX {
             return Err(refuse(root, &format!("has more than {FILES_MAX} files")));
         }
-        files.push(Found::new(root, entry.into_path())?);
+        files.push(DiskFile::new(root, entry.into_path())?);
     }
     Ok(files)
 }
@@ -151,7 +151,7 @@ fn has_private_key(contents: &[u8]) -> bool {
         Ok(blocks) => blocks
             .iter()
             .any(|block| block.der.len() >= KEY_BYTES_MIN && block.der[0] == DER_SEQUENCE),
-        // A file with a key in another format, such as that of OpenSSH.
+        // A file with a key in another format, such as OpenSSH's.
         Err(ReadError::Block {
             fault: Fault::KeyFormat,
             ..

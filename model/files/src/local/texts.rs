@@ -12,7 +12,7 @@ use model::{
 };
 use walkdir::WalkDir;
 
-use super::Found;
+use super::DiskFile;
 use crate::{Error, read};
 
 /// The maximum number of files that are read from folders.
@@ -52,7 +52,7 @@ pub fn read_texts(
 /// Returns the other files of the folder.
 fn add(path: &str, is_wanted: fn(&str) -> bool, files: &mut Texts) -> Result<Vec<PathBuf>, Error> {
     if !Path::new(path).is_dir() {
-        files.insert(Found::single(Path::new(path))?.name, read(path)?);
+        files.insert(DiskFile::single(Path::new(path))?.name, read(path)?);
         return Ok(Vec::new());
     }
 
@@ -77,9 +77,9 @@ fn add(path: &str, is_wanted: fn(&str) -> bool, files: &mut Texts) -> Result<Vec
 }
 
 /// Lists the files of a folder, or a single file.
-pub(super) fn find(root: &Path) -> Result<Vec<Found>, Error> {
+pub(super) fn find(root: &Path) -> Result<Vec<DiskFile>, Error> {
     if !root.is_dir() {
-        return Ok(vec![Found::single(root)?]);
+        return Ok(vec![DiskFile::single(root)?]);
     }
 
     let mut files = Vec::new();
@@ -91,7 +91,7 @@ pub(super) fn find(root: &Path) -> Result<Vec<Found>, Error> {
     for entry in entries {
         match entry {
             Ok(entry) if !entry.file_type().is_dir() => {
-                files.push(Found::new(root, entry.into_path())?);
+                files.push(DiskFile::new(root, entry.into_path())?);
             }
             Ok(entry) if entry.depth() > DEPTH_MAX => {
                 return Err(Error::usage(format!(
@@ -103,7 +103,7 @@ pub(super) fn find(root: &Path) -> Result<Vec<Found>, Error> {
             Err(error) => match error.path() {
                 // A broken link is only an error if its name is wanted.
                 Some(path) if path.is_symlink() && !path.exists() => {
-                    files.push(Found::new(root, path.to_owned())?);
+                    files.push(DiskFile::new(root, path.to_owned())?);
                 }
                 _ => return Err(Error::usage(error.to_string())),
             },
