@@ -6,6 +6,10 @@
 //! A failed save is tried again after each revision, so storing a missing secret applies it. A
 //! document without objects is an error, because a truncated file can look like that. A removed
 //! consumer with keys or a block is only disabled, and the files no longer own it.
+//!
+//! Only the revert of an open change can make the config differ from a save. So the save is
+//! compared with the config when that change has ended. Until then, the files still own the objects
+//! that they have deleted, which a revert restores.
 
 use std::{
     sync::Arc,
@@ -14,6 +18,7 @@ use std::{
 
 use model::{Change, Config, Op, Revision, Violation, document::Document, files::Digest};
 use model_files::{LocalFiles, MergedDocument};
+use raft::Past;
 use tokio::task::block_in_place;
 
 use super::{
@@ -72,9 +77,17 @@ impl Failure {
 /// Why the node applies the files.
 #[derive(Clone, Copy, PartialEq)]
 enum Trigger {
-    /// The node has started, and has seen no save since.
-    Start,
+    /// The node has started, or an open change has ended. There was no save since.
+    Check,
     Save,
+}
+
+/// Whether the config can still lose an applied save.
+#[derive(Clone, Copy, PartialEq)]
+enum Applied {
+    Final,
+    /// A change is open, and may be reverted.
+    Provisional,
 }
 
 /// Follows the files until another node joins.
@@ -86,13 +99,16 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
     // The state of the files at the last attempt. `None` before the first attempt.
     let mut tried_stamps = None;
     let mut failure: Option<Failure> = None;
-    let mut trigger = Trigger::Start;
+    let mut applied = None;
+    let mut trigger = Trigger::Check;
     while cluster.consensus.cluster().borrow().nodes.len() <= 1 {
-        let config = cluster.consensus.config().borrow().clone();
+        let past = cluster.consensus.past();
         let is_new_save = tried_stamps.as_ref() != Some(&watcher.stamps);
         let should_retry = failure.as_ref().is_some_and(|failure| {
-            failure.invalid_at != Some(config.revision) && failure.retry_at <= Instant::now()
+            failure.invalid_at != Some(past.config.revision) && failure.retry_at <= Instant::now()
         });
+        let should_check =
+            applied == Some(Applied::Provisional) && past.history.unconfirmed().is_none();
 
         // A confirmation is only for the save that its sender has seen in the log.
         let confirmation = node
@@ -102,7 +118,8 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
             .take()
             .filter(|_| !is_new_save);
 
-        if watcher.is_quiet() && (is_new_save || should_retry || confirmation.is_some()) {
+        let is_due = is_new_save || should_retry || should_check || confirmation.is_some();
+        if watcher.is_quiet() && is_due {
             let contents = block_in_place(|| read(node, files, &mut watcher));
             block_in_place(|| watcher.poll());
             // Check again: if another save began during the read, the text may be incomplete.
@@ -119,9 +136,13 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
                 let unprotect = confirmation
                     .as_ref()
                     .map(|confirmed| confirmed.unprotect.clone());
-                failure = Box::pin(apply(node, &config, files, contents, trigger, unprotect))
-                    .await
-                    .err();
+                let applying = apply(node, &past, files, contents, trigger, unprotect);
+                let result = Box::pin(applying).await;
+                applied = result.as_ref().ok().copied();
+                failure = result.err();
+                if failure.is_none() {
+                    trigger = Trigger::Check;
+                }
                 report(node, files, failure.as_ref(), previous_errors.as_deref());
                 tried_stamps = Some(watcher.stamps.clone());
                 if let Some(confirmation) = confirmation {
@@ -205,12 +226,13 @@ fn report(
 /// result of [`read`].
 async fn apply(
     node: &Arc<Node>,
-    config: &Config,
+    past: &Past,
     files: &Files,
     contents: Result<MergedDocument, Vec<String>>,
     trigger: Trigger,
     unprotect: Option<String>,
-) -> Result<(), Failure> {
+) -> Result<Applied, Failure> {
+    let config = &past.config;
     let MergedDocument {
         json,
         origins,
@@ -250,8 +272,8 @@ async fn apply(
     let summary = summarize(config, &ops);
 
     let digest = sha256_hex(text.as_bytes());
-    let is_unchanged_at_start = trigger == Trigger::Start && digest == last_save.digest;
-    if is_unchanged_at_start && !ops.is_empty() {
+    let is_same_save = trigger == Trigger::Check && digest == last_save.digest;
+    if is_same_save && !ops.is_empty() {
         let error = format!(
             "the config was changed after this save, by a revert or under `gwnode run`, and a \
              restart does not undo that. Compare {} with `gwctl export`. Saving it again will \
@@ -275,16 +297,16 @@ async fn apply(
         }
     }
 
-    if ops.is_empty() {
-        store_ownership(node, &objects)?;
-    } else {
+    let mut is_open = past.history.unconfirmed().is_some();
+    if !ops.is_empty() {
         // Own the old and the new objects during the write: after a crash, the config may have
         // either set.
         store_ownership(node, &(&owned | &objects))?;
         let written =
             admin::write_served(node, ops, config.revision, effect.prunes_all, unprotect).await;
-        let now_owned = if written.is_ok() { &objects } else { &owned };
-        store_ownership(node, now_owned)?;
+        if written.is_err() {
+            store_ownership(node, &owned)?;
+        }
 
         let written = written.map_err(|error| {
             let flag = error.confirming_flag();
@@ -297,6 +319,7 @@ async fn apply(
             Failure { flag, ..failure }
         })?;
 
+        is_open |= written.guarded;
         let revision = written.revision;
         tracing::info!(target: LOG_TARGET, "Revision {revision}: {summary}");
         for loss in &written.unprotected {
@@ -307,8 +330,18 @@ async fn apply(
         }
     }
 
+    let applied = if is_open {
+        store_ownership(node, &(&objects | &effect.deleted))?;
+        Applied::Provisional
+    } else {
+        store_ownership(node, &objects)?;
+        Applied::Final
+    };
+
     warn_of_consumers(files, &effect);
-    LastSave { digest }.store(data).map_err(Failure::transient)
+    let stored = LastSave { digest }.store(data);
+    stored.map_err(Failure::transient)?;
+    Ok(applied)
 }
 
 /// Stores the files of one object. None of the save's `versions` makes room for them.

@@ -65,6 +65,8 @@ pub(super) struct SaveEffect {
     pub(super) blocked: Vec<Name>,
     /// The consumers that were removed from the files, but are disabled instead of deleted.
     pub(super) retained: Vec<Name>,
+    /// The owned objects that are gone afterwards.
+    pub(super) deleted: Objects,
 }
 
 impl SaveEffect {
@@ -82,11 +84,16 @@ impl SaveEffect {
         let retained = retain_consumers(config, &ops, &mut deletions);
         ops.extend(deletions);
         let blocked = block::keep(config, &mut ops);
+
+        let after = config.with_ops(&ops);
+        let mut deleted = owned.clone();
+        deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
         Self {
             prunes_all: crate::admin::prunes_all(&document, &ops),
             ops,
             blocked,
             retained,
+            deleted,
         }
     }
 }

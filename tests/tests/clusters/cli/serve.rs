@@ -1,8 +1,20 @@
 //! `gwnode serve`: a cluster of one node that follows files.
 
-use std::{fs, os::unix::fs::symlink, path::PathBuf};
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::symlink,
+    path::PathBuf,
+};
 
-use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, node::free_port, until_true};
+use phalanx_tests::{
+    Load, Node,
+    folders::{is_served, write_file},
+    gwctl::Gwctl,
+    gwnode, http,
+    node::free_port,
+    until_true,
+};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -328,6 +340,48 @@ fn a_restart_with_the_same_file_changes_nothing() {
 
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
     served.wait_for("/a", 200);
+}
+
+#[test]
+fn a_finished_build_is_one_revision_and_doctor_reports_its_revert() {
+    let with_site = |routes: String| routes + "  docs: {site: docs}\nsites: {docs: {from: dist}}\n";
+    let mut served = Served::new(&with_site(routes(&[("a", 200), ("old", 200)])));
+    let dist = served.dir.path().join("dist");
+    write_file(&dist.join("index.html"), "first");
+    served.start();
+    served.gwctl.must("cluster guard 1h");
+    let (before, _) = served.node.admin.routes();
+    let proxy = served.node.proxy;
+
+    // The build pauses in the middle of a file. The guard needs the requests as its baseline.
+    let load = Load::start(&[proxy], 1, 100, "/index.html");
+    let mut page = File::create(dist.join("index.html")).unwrap();
+    page.write_all(b"half of ").unwrap();
+    write_file(&dist.join("app.js"), "script");
+    let second = with_site(routes(&[("a", 200)]));
+    fs::write(&served.file, &second).unwrap();
+    load.wait_for_requests(300);
+    assert_eq!(served.node.admin.routes().0, before);
+
+    page.write_all(b"the second").unwrap();
+    drop(page);
+    let is_released = || is_served(&dist, proxy, "docs.example") && served.status("/old") == 404;
+    until_true("the build is served", is_released);
+    assert_eq!(served.node.admin.routes().0, before + 1);
+
+    let revert = format!("revert {} --yes --wait all", before + 1);
+    served.gwctl.must(&revert);
+    until_true("doctor reports the difference", || {
+        let report = served.gwctl.run("doctor -o json").out;
+        report.contains("Saving it again will update site docs, delete route old")
+    });
+    assert_eq!(http::get(proxy, "/", &[]).unwrap().body, b"first");
+    assert_eq!(served.status("/old"), 200);
+
+    served.gwctl.must("cluster guard off");
+    fs::write(&served.file, &second).unwrap();
+    until_true("the build is served again", is_released);
+    load.stop_without_failure();
 }
 
 #[test]
