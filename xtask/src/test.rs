@@ -47,7 +47,8 @@ const FUSE_TESTS: &str = "package(chaos) & test(/^(disk::tests|full|power|slow):
 const STRACE_TESTS: &str = "package(tests) & test(/^proxy::(budgets::.*system_calls|io_uring::)/)";
 /// The tests that create a network namespace, inside a user namespace.
 const UNSHARE_TESTS: &str = "binary_id(resolver::glibc) | binary_id(tests::clusters) \
-    & test(/::(demo|doc_exports|acme::dns|floating|gateway_api|registries)::/)";
+    & (test(/::(demo|doc_exports|acme::dns|floating|gateway_api|registries)::/) \
+    | test(::full_disk::))";
 /// The tests that need programs from conda-forge.
 const CONDA_TESTS: &str = "package(tests) & test(/^discovery::(gateway_api|registries)::/)";
 /// The tests that fail without io_uring.

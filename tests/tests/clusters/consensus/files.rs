@@ -1,5 +1,7 @@
 //! No acknowledged file is lost by a restart, a join, a restore or the death of the leader.
 
+mod full_disk;
+
 use std::{
     collections::BTreeMap,
     fs,
