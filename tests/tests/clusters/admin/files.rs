@@ -6,7 +6,7 @@ use std::{
 };
 
 use phalanx_tests::{
-    Cluster, Origin,
+    Cluster, Load, Origin,
     folders::{is_served, list_files, read_files, write_file},
     gwctl::Gwctl,
     http::{self, Answer},
@@ -21,7 +21,7 @@ const HOST: &str = "shop.example";
 
 const RECIPE: &str = include_str!("../../../../docs/recipes/sites.md");
 
-/// Three nodes, and the repository of a shop.
+/// A cluster, and the repository of a shop.
 struct Shop {
     cluster: Cluster,
     gwctl: Gwctl,
@@ -29,9 +29,9 @@ struct Shop {
 }
 
 impl Shop {
-    fn start(origin: &Origin) -> Self {
+    fn start(origin: &Origin, nodes: usize) -> Self {
         let dir = TempDir::new().unwrap();
-        let cluster = Cluster::form(3);
+        let cluster = Cluster::form(nodes);
         let token = cluster.formed["admin_token"].as_str().unwrap();
         let gwctl = Gwctl::with_token(dir.path(), &cluster, token);
         let mut blocks = blocks(RECIPE).into_iter();
@@ -113,7 +113,7 @@ impl Shop {
 #[test]
 fn an_app_and_its_api_are_released_and_reverted_together() {
     let origin = Origin::start();
-    let mut shop = Shop::start(&origin);
+    let mut shop = Shop::start(&origin, 3);
 
     check_first_release(&shop);
     check_get(&shop);
@@ -252,4 +252,30 @@ fn check_prune(shop: &Shop) {
 
     assert!(shop.prune_to(&export));
     assert_eq!(shop.gwctl.json("export"), export);
+}
+
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn a_guard_reverts_a_schema_that_refuses_the_traffic_together_with_the_site() {
+    let origin = Origin::start();
+    let shop = Shop::start(&origin, 1);
+    shop.build(1, "/api/orders");
+    shop.apply();
+
+    let proxy = shop.cluster.nodes[0].proxy;
+    let client = move || {
+        let answer = http::get(proxy, "/api/orders", &[("host", HOST)]);
+        answer.map(drop).map_err(|error| error.to_string())
+    };
+    let load = Load::start_clients(vec![Box::new(client)], 40);
+    load.wait_for_requests(160);
+
+    shop.build(2, "/api/carts");
+    let release = shop.with_document("apply --guard 5m");
+    shop.gwctl.fails(&release, 9, "was reverted after");
+    until_true("the first release is back", || {
+        shop.get(0, "/").body == b"page 1" && shop.get(0, "/api/orders").status == 200
+    });
+    assert_eq!(shop.get(0, "/assets/app-2.js").body, b"script 2");
+    load.stop_without_failure();
 }

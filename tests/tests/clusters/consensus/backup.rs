@@ -4,7 +4,8 @@
 use std::{
     collections::BTreeMap,
     fs,
-    os::unix::fs::PermissionsExt,
+    io::{self, Write},
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
     process::{Command, Output},
     sync::atomic::{AtomicU32, Ordering},
@@ -409,6 +410,19 @@ fn scheduled_backups_share_large_files_in_a_folder_that_a_restore_needs() {
     let with_key = ["--identity", key.to_str().unwrap()];
     let (is_valid, text) = check(&cluster.nodes[0], &newest, &with_key);
     assert!(is_valid, "{text}");
+
+    // Each chunk in the folder needs the key, but a pipe can be read only once.
+    let (reader, mut writer) = io::pipe().unwrap();
+    writer.write_all(KEYS[0].1.as_bytes()).unwrap();
+    drop(writer);
+    let pipe = format!("/proc/{}/fd/{}", std::process::id(), reader.as_raw_fd());
+    let restored = Cluster::restored_with(&newest, &["--identity", &pipe]);
+    let chunk_names = |cluster: &Cluster| {
+        let chunks = list_files(&cluster.nodes[0].data.join("files"));
+        let names = chunks.iter().filter_map(|path| path.file_name());
+        Vec::from_iter(names.map(ToOwned::to_owned))
+    };
+    assert_eq!(chunk_names(&restored), chunk_names(&cluster));
 
     let alone = dir.path().join("alone.age");
     fs::copy(&newest, &alone).unwrap();

@@ -2,6 +2,7 @@
 
 use model::{
     cluster::ConfigFreeze,
+    files::{ContentsChange, Digest, Holder},
     rollout::{Guard, GuardReport, Verdict},
 };
 
@@ -112,6 +113,39 @@ async fn a_freeze_allows_only_final_revocations_and_the_revert_of_the_open_chang
     leader.commit(vec![tentative(edit(upstream("a"))).into()]);
     freeze(&mut leader);
     leader.assert_alone(reverting(2, edit(delete(Kind::Upstream, "a"))), ADMITTED);
+}
+
+#[tokio::test]
+async fn a_freeze_refuses_each_step_of_an_upload_except_its_end() {
+    let digest = Digest::new(b"version");
+    let begin = ContentsChange::Begin {
+        digest,
+        bytes: 1,
+        room_bytes: 1,
+    };
+    let store = ContentsChange::Store {
+        digest,
+        chunks: Vec::new(),
+    };
+    let finish = ContentsChange::Finish {
+        digest,
+        generation: 0,
+        files: 1,
+        evicted: Vec::new(),
+    };
+    let abort = ContentsChange::Drop {
+        uploads: vec![digest],
+        versions: Vec::new(),
+    };
+    let request = |change| Request::new("ana", Command::Contents(Holder(None), change));
+
+    let mut leader = Leader::new(&[]);
+    leader.assert_alone(request(begin.clone()), ADMITTED);
+    freeze(&mut leader);
+    for step in [begin, store, finish] {
+        leader.assert_alone(request(step), FROZEN);
+    }
+    leader.assert_alone(request(abort), ADMITTED);
 }
 
 #[tokio::test]
