@@ -6,6 +6,7 @@
 mod client;
 mod origin;
 mod production;
+mod site;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -147,6 +148,10 @@ fn workloads() -> Vec<Workload> {
         });
         workloads.push(Workload::post(protocol, 150, &["/upload"], 1 << 20));
     }
+    for protocol in [ClientProtocol::Tls, ClientProtocol::Http2] {
+        workloads.push(Workload::get(protocol, 4_000, &[site::PAGE]).with_browser_headers());
+        workloads.push(Workload::get(protocol, 400, &[site::SCRIPT]).with_browser_headers());
+    }
     workloads
 }
 
@@ -253,6 +258,8 @@ pub(super) fn run(bench: &Bench) {
     cluster
         .admin(0)
         .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+
+    site::publish(bench, cluster.admin(0));
 
     let pair = json!({
         "chain": certificate.cert.pem(),
