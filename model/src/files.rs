@@ -6,6 +6,7 @@
 
 mod chunk;
 mod contents;
+mod earlier;
 mod inventory;
 mod list;
 mod objects;

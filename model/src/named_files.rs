@@ -1,11 +1,11 @@
 //! Connects the objects of a config with the [files](crate::files) that they name.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use base::clock::Timestamp;
 
 use crate::{
-    Config, Kind, Name, Op, PolicyFiles,
+    Config, Kind, Name, Op, PolicyFiles, Revision,
     files::{Contents, Digest, FILES_MAX, Holder, ReadError, RecordKey, Texts, is_packed},
 };
 
@@ -100,19 +100,23 @@ impl Config {
 }
 
 impl Contents {
-    /// Follows the operations of a revision that was made at the time `at`. Returns the records
-    /// that have changed.
+    /// Follows the operations of a revision that was made at the time `at`. `undone` has the
+    /// revisions that it reverts or rolls back. Returns the records that have changed.
     pub fn follow(
         &mut self,
         ops: &[Op],
         [before, after]: [&Config; 2],
+        undone: &Range<Revision>,
         at: Timestamp,
     ) -> Vec<RecordKey> {
         let mut touched = Vec::new();
+        let mut holders = BTreeSet::new();
         for op in ops {
             let (kind, name) = op.target();
             if kind == Kind::Team && !after.teams.contains_key(name) {
-                self.drop_holder(&Holder(Some(name.clone())), &mut touched);
+                let holder = Holder(Some(name.clone()));
+                self.drop_holder(&holder, &mut touched);
+                holders.insert(holder);
             }
             if !kind.has_files() {
                 continue;
@@ -124,9 +128,13 @@ impl Contents {
                 self.mark_used(before.holder_of(name), digest, at, &mut touched);
             }
             if kind == Kind::Site {
-                let sites = [before, after].map(|config| Some(&*config.sites.get(name)?.spec));
-                self.follow_site(name, sites, at, &mut touched);
+                self.follow_site(name, [before, after], undone, at, &mut touched);
+                holders.insert(before.holder_of(name));
             }
+        }
+
+        for holder in &holders {
+            self.prune_withdrawn(holder, at, &mut touched);
         }
         touched
     }

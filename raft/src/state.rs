@@ -263,7 +263,8 @@ impl State {
 
             let mut contents = self.config.contents.clone();
             let at = Timestamp::from_millis(request.at_ms);
-            let records = contents.follow(&change.ops, [&before, &self.config], at);
+            let configs = [&before, &self.config];
+            let records = contents.follow(&change.ops, configs, &request.undoes, at);
             self.config.contents = contents;
             self.add_contents_steps(&records, steps);
 

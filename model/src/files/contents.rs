@@ -16,7 +16,7 @@ use super::{
     packed,
     uploads::{Batch, Upload},
 };
-use crate::{Kind, Name, Owner};
+use crate::{Kind, Name, Owner, Revision};
 
 /// The files of a schema or a rule set, by their names.
 pub type Texts = BTreeMap<String, String>;
@@ -58,6 +58,18 @@ pub struct EarlierVersion {
     pub until_ms: u64,
     /// When the release was made, in milliseconds since the Unix epoch.
     pub replaced_at_ms: u64,
+    /// The revision of the release.
+    pub replaced_by: Revision,
+}
+
+/// An earlier version whose time a revision has cut short. The record only serves for reverts, and
+/// keeps no files alive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Withdrawn {
+    /// The last such revision.
+    pub(super) by: Revision,
+    /// The version with its original expiry.
+    pub(super) version: EarlierVersion,
 }
 
 /// The versions of all owners, and the uploads in progress. They change without a new revision.
@@ -72,6 +84,8 @@ pub struct Contents {
     pub(super) batches: OrdMap<(Holder, Digest, Digest), Batch>,
     /// The earlier versions, by the name of their site.
     pub(super) earlier: OrdMap<(Name, Digest), EarlierVersion>,
+    /// The withdrawn versions, by the holder and the name of their site.
+    pub(super) withdrawn: OrdMap<(Holder, Name, Digest), Withdrawn>,
     disk: Option<Arc<dyn ReadChunks>>,
     /// Chunks that are not on the disk, such as the chunks of a plan.
     in_memory: OrdMap<(Holder, Digest), Chunk>,
@@ -84,6 +98,7 @@ impl PartialEq for Contents {
             && self.uploads == other.uploads
             && self.batches == other.batches
             && self.earlier == other.earlier
+            && self.withdrawn == other.withdrawn
     }
 }
 
@@ -93,6 +108,7 @@ impl fmt::Debug for Contents {
             .field("versions", &self.versions)
             .field("uploads", &self.uploads)
             .field("earlier", &self.earlier)
+            .field("withdrawn", &self.withdrawn)
             .finish_non_exhaustive()
     }
 }

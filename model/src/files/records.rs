@@ -20,6 +20,8 @@ pub enum RecordKey {
     Batch(Holder, Digest, Digest),
     /// An earlier version of the site with this name.
     Earlier(Name, Digest),
+    /// A withdrawn version of the site with this name.
+    Withdrawn(Holder, Name, Digest),
 }
 
 impl Contents {
@@ -30,12 +32,16 @@ impl Contents {
         let uploads = self.uploads.keys().cloned();
         let batches = self.batches.keys().cloned();
         let earlier = self.earlier.keys().cloned();
+        let withdrawn = self.withdrawn.keys().cloned();
         generations
             .map(RecordKey::Generation)
             .chain(versions.map(|(holder, digest)| RecordKey::Version(holder, digest)))
             .chain(uploads.map(|(holder, digest)| RecordKey::Upload(holder, digest)))
             .chain(batches.map(|(holder, digest, first)| RecordKey::Batch(holder, digest, first)))
             .chain(earlier.map(|(site, digest)| RecordKey::Earlier(site, digest)))
+            .chain(
+                withdrawn.map(|(holder, site, digest)| RecordKey::Withdrawn(holder, site, digest)),
+            )
     }
 
     /// Returns the value of a record, or `None` if it does not exist.
@@ -48,6 +54,9 @@ impl Contents {
                 to_vec(&**self.batches.get(&(holder, digest, first))?)
             }
             RecordKey::Earlier(site, digest) => to_vec(self.earlier.get(&(site, digest))?),
+            RecordKey::Withdrawn(holder, site, digest) => {
+                to_vec(self.withdrawn.get(&(holder, site, digest))?)
+            }
         };
         Some(json.expect("the records are plain JSON"))
     }
@@ -73,6 +82,10 @@ impl Contents {
             }
             RecordKey::Earlier(site, digest) => {
                 self.earlier.insert((site, digest), from_slice(value)?);
+            }
+            RecordKey::Withdrawn(holder, site, digest) => {
+                self.withdrawn
+                    .insert((holder, site, digest), from_slice(value)?);
             }
         }
         Ok(())

@@ -4,7 +4,7 @@ mod checks;
 mod revisions;
 mod uploads;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -5,13 +5,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use base::clock::{Timestamp, millis};
+use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Chunk, Contents, Digest, EarlierVersion, Holder, RecordKey, Site, contents::Version, disk_bytes,
-};
-use crate::Name;
+use super::{Chunk, Contents, Digest, Holder, RecordKey, contents::Version, disk_bytes};
 
 /// The maximum size of the chunks in one log entry. A revocation can wait for one such entry.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -19,8 +16,6 @@ pub const BATCH_BYTES_MAX: usize = 1 << 20;
 pub const BATCH_CHUNKS_MAX: usize = 256;
 /// The maximum number of uploads that one owner has in progress.
 const UPLOADS_MAX: usize = 64;
-/// The maximum number of earlier versions whose assets a site serves.
-const EARLIER_MAX: usize = 500;
 
 /// The digest and size of the chunks that have arrived in one log entry.
 pub(super) type Batch = Arc<[(Digest, u64)]>;
@@ -188,6 +183,7 @@ impl Contents {
                 };
                 self.versions.insert((holder.clone(), *digest), version);
                 touched.push(RecordKey::Version(holder.clone(), *digest));
+                self.prune_withdrawn(holder, at, &mut touched);
                 self.set_generation(holder, index, &mut touched);
             }
             ContentsChange::Drop { uploads, versions } => {
@@ -198,6 +194,7 @@ impl Contents {
                 for digest in versions.iter().filter(|digest| !in_use.contains(digest)) {
                     self.drop_version(holder, *digest, &mut touched);
                 }
+                self.prune_withdrawn(holder, at, &mut touched);
                 self.set_generation(holder, index, &mut touched);
             }
         }
@@ -316,51 +313,6 @@ impl Contents {
         }
         if self.generations.remove(holder).is_some() {
             touched.push(RecordKey::Generation(holder.clone()));
-        }
-    }
-
-    /// Adds the version that a site has lost to its earlier versions, and applies its `keep`.
-    pub(crate) fn follow_site(
-        &mut self,
-        name: &Name,
-        [old, new]: [Option<&Site>; 2],
-        at: Timestamp,
-        touched: &mut Vec<RecordKey>,
-    ) {
-        let now_ms = at.as_millis();
-        let mut versions = Vec::new();
-        for (digest, version) in self.earlier_of(name) {
-            touched.push(RecordKey::Earlier(name.clone(), digest));
-            versions.push((digest, version.clone()));
-        }
-        for (digest, _) in &versions {
-            self.earlier.remove(&(name.clone(), *digest));
-        }
-        let Some(site) = new else {
-            return;
-        };
-
-        // A longer `keep` brings no expired version back.
-        versions.retain(|(_, version)| version.until_ms > now_ms);
-        if let Some(old) = old
-            && let (Some(digest), Some(assets)) = (old.digest, &old.assets)
-        {
-            let version = EarlierVersion {
-                assets: assets.clone(),
-                until_ms: now_ms,
-                replaced_at_ms: now_ms,
-            };
-            versions.push((digest, version));
-        }
-
-        versions.retain(|(digest, _)| Some(*digest) != site.digest);
-        versions.sort_by_key(|(_, version)| version.replaced_at_ms);
-        for (digest, mut version) in versions.into_iter().rev().take(EARLIER_MAX) {
-            version.until_ms = version.replaced_at_ms.saturating_add(millis(site.keep()));
-            if version.until_ms > now_ms && !site.keep().is_zero() {
-                self.earlier.insert((name.clone(), digest), version);
-                touched.push(RecordKey::Earlier(name.clone(), digest));
-            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A change to the config as a client requests it, and the check before it is proposed.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use model::{
     Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Revision, Violation, block,
@@ -112,6 +112,9 @@ pub struct Edit {
     /// The unconfirmed revision that the edit reverts. The edit fails if that revision is no longer
     /// awaiting confirmation.
     pub reverts_unconfirmed: Option<Revision>,
+    /// The revisions that an admin reverts or rolls back. Sites get the earlier versions back that
+    /// these revisions have withdrawn.
+    pub undoes: Range<Revision>,
     /// The protections whose end the sender confirms.
     pub intent: Intent,
 }
@@ -139,6 +142,18 @@ impl Edit {
     /// True if the edit neither opens a change that waits for its confirmation, nor reverts one.
     pub(crate) fn is_plain(&self) -> bool {
         !self.is_tentative() && self.reverts_unconfirmed.is_none()
+    }
+
+    /// Returns the undone revisions for the log entry. Only sites need them, so the entries below
+    /// the feature level of sites never have them.
+    pub(crate) fn undone_for_sites(&self) -> Range<Revision> {
+        if !self.ops.iter().any(|op| op.kind() == Kind::Site) {
+            return Range::default();
+        }
+        match self.reverts_unconfirmed {
+            Some(revision) => revision..revision.next(),
+            None => self.undoes.clone(),
+        }
     }
 
     /// Fails if the edit would undo a revocation that has overtaken it.

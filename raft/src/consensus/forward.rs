@@ -201,6 +201,8 @@ impl LeaderClient {
             confirm_within_ms: edit.confirm_within.map_or(0, millis),
             guard: convert::optional_bytes(edit.guard.as_ref()),
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
+            undoes_start: edit.undoes.start.0,
+            undoes_end: edit.undoes.end.0,
             intent: convert::optional_bytes(Some(&edit.intent)),
             ..content
         };
@@ -342,6 +344,7 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
         confirm_within,
         guard: convert::parse_guard(&request.guard)?,
         reverts_unconfirmed,
+        undoes: Revision(request.undoes_start)..Revision(request.undoes_end),
         intent: convert::parse_intent(&request.intent)?.unwrap_or_default(),
     })
 }

@@ -1,6 +1,6 @@
 //! The type parameters of openraft, and the requests in the Raft log.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 pub use cluster_proto::convert::Response;
 use cluster_proto::{command, convert};
@@ -95,6 +95,8 @@ pub struct Request {
     pub guard: Option<Guard>,
     /// The unconfirmed revision that a change reverts.
     pub reverts_unconfirmed: Option<Revision>,
+    /// The revisions that a change of sites reverts or rolls back. Empty for other requests.
+    pub undoes: Range<Revision>,
     /// The level that a build needs to read the command. The leader sets it when it proposes the
     /// request.
     pub feature_level: FeatureLevel,
@@ -114,6 +116,7 @@ impl Request {
             confirm_within_ms: None,
             guard: None,
             reverts_unconfirmed: None,
+            undoes: Range::default(),
             feature_level: FeatureLevel::default(),
             command,
         }
@@ -194,6 +197,8 @@ impl From<&Request> for command::Request {
             confirm_within_ms: request.confirm_within_ms.unwrap_or_default(),
             guard: convert::optional_bytes(request.guard.as_ref()),
             reverts_unconfirmed: request.reverts_unconfirmed.unwrap_or_default().0,
+            undoes_start: request.undoes.start.0,
+            undoes_end: request.undoes.end.0,
             feature_level: Some(request.feature_level.clone().into()),
             command: Some(match &request.command {
                 Command::Change(change) => Wire::Change(change.into()),
@@ -227,6 +232,7 @@ impl TryFrom<command::Request> for Request {
             guard: convert::parse_guard(&request.guard)?,
             reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed))
                 .filter(|revision| revision.0 > 0),
+            undoes: Revision(request.undoes_start)..Revision(request.undoes_end),
             feature_level,
             command: read_command(request.command)?,
         })

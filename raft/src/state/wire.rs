@@ -191,6 +191,7 @@ mod tests {
                         moves: Vec::new(),
                     }),
                     reverts_unconfirmed: Some(Revision(id)).filter(|at| at.0 > 0),
+                    undoes: Revision(after)..Revision(id),
                     feature_level: model::feature::FeatureLevel::base(),
                     ..Request::new(
                         &author,

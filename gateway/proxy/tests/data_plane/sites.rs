@@ -1,6 +1,6 @@
 //! Routes that serve the files of a site.
 
-use std::io::Read;
+use std::{io::Read, ops::Range};
 
 use base::clock::Timestamp;
 use flate2::read::GzDecoder;
@@ -84,7 +84,7 @@ async fn release(gateway: &TestGateway, spec: Value, files: &[(&str, &str)]) {
     let ops = [testkit::put(Kind::Site, "s", &spec)];
     let mut after = before.with_ops(&ops);
     let mut contents = after.contents.clone();
-    contents.follow(&ops, [&before, &after], Timestamp::now());
+    contents.follow(&ops, [&before, &after], &Range::default(), Timestamp::now());
     after.contents = contents;
     gateway.install(after).await;
 }

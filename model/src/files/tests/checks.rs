@@ -150,7 +150,7 @@ fn a_release_may_not_change_an_asset_of_the_current_or_an_earlier_version() {
         )];
         let after = config.with_ops(&ops);
         let mut contents = after.contents.clone();
-        contents.follow(&ops, [&config, &after], Timestamp::EPOCH);
+        contents.follow(&ops, [&config, &after], &Range::default(), Timestamp::EPOCH);
         config = after;
         config.contents = contents;
     }

@@ -1,14 +1,21 @@
 //! Tests of how the contents follow revisions, and of files in documents.
 
 use super::*;
-use crate::{Owner, document::Document};
+use crate::{Owner, Revision, document::Document};
 
-/// Applies an operation at this second, and asserts that all changed records are reported.
 fn commit(config: &mut Config, op: Op, at_s: u64) {
+    undo(config, 0..0, op, at_s);
+}
+
+/// Applies an operation that undoes these revisions at this second, and asserts that all changed
+/// records are reported.
+fn undo(config: &mut Config, revisions: Range<u64>, op: Op, at_s: u64) {
+    let undone = Revision(revisions.start)..Revision(revisions.end);
+    let at = Timestamp::from_secs(at_s);
     let ops = [op];
     let mut after = config.with_ops(&ops);
     let mut contents = after.contents.clone();
-    let touched = contents.follow(&ops, [&*config, &after], Timestamp::from_secs(at_s));
+    let touched = contents.follow(&ops, [&*config, &after], &undone, at);
 
     let mut loaded = Contents::default();
     for key in contents.record_keys() {
@@ -34,7 +41,8 @@ fn release(digest: Digest, keep: &str) -> Op {
     )
 }
 
-/// Returns a config with two versions. The second has replaced the first at second 100.
+/// Returns a config with two versions. The second has replaced the first in revision 2, at
+/// second 100.
 fn released(keep: &str) -> (Config, [Digest; 2]) {
     let mut config = Config::default();
     let [first, second] =
@@ -101,6 +109,106 @@ fn a_deleted_site_serves_no_earlier_version_but_can_be_restored() {
     commit(&mut config, delete(Kind::Site, "app"), 110);
     assert!(earlier(&config).is_empty());
     assert!(!config.lacks_files_of(&release(second, "30s")));
+}
+
+/// Returns the ways to withdraw the first version of [`released`] by second 120.
+fn withdrawals(second: Digest) -> [Op; 3] {
+    [
+        delete(Kind::Site, "app"),
+        release(second, "0s"),
+        release(second, "15s"),
+    ]
+}
+
+fn count_withdrawn(config: &Config) -> usize {
+    config.contents.withdrawn.len()
+}
+
+#[test]
+fn only_its_revert_restores_what_a_revision_has_withdrawn() {
+    let (released, [first, second]) = released("30s");
+    for withdrawal in withdrawals(second) {
+        let mut withdrawn = released.clone();
+        commit(&mut withdrawn, withdrawal, 110);
+        let in_use = withdrawn.versions_in_use(&PLATFORM, Timestamp::from_secs(120));
+        assert!(!in_use.contains(&first));
+
+        for (undone, at_s, expected) in [
+            (3..4, 120, vec![(first, 130)]),
+            (3..4, 130, Vec::new()),
+            (0..0, 120, Vec::new()),
+        ] {
+            let mut config = withdrawn.clone();
+            undo(&mut config, undone, release(second, "30s"), at_s);
+            assert_eq!(earlier(&config), expected, "at {at_s}");
+        }
+    }
+}
+
+#[test]
+fn a_revert_keeps_a_later_withdrawal_and_a_rollback_undoes_both() {
+    let (mut withdrawn, [first, second]) = released("30s");
+    commit(&mut withdrawn, release(second, "15s"), 101);
+    commit(&mut withdrawn, release(second, "0s"), 102);
+    commit(&mut withdrawn, release(second, "15s"), 120);
+    for (undone, expected) in [(3..4, Vec::new()), (3..6, vec![(first, 130)])] {
+        let mut config = withdrawn.clone();
+        undo(&mut config, undone, release(second, "30s"), 121);
+        assert_eq!(earlier(&config), expected);
+    }
+}
+
+#[test]
+fn a_rollback_restores_no_version_that_was_released_after_its_revision() {
+    let (mut config, [first, second]) = released("30s");
+    let [leaked, fixed] =
+        ["assets/3.js", "assets/4.js"].map(|path| assume(&mut config, &PLATFORM, &[(path, "")]));
+    commit(&mut config, release(leaked, "30s"), 101);
+    commit(&mut config, release(fixed, "30s"), 102);
+    commit(&mut config, release(fixed, "0s"), 103);
+    undo(&mut config, 3..6, release(second, "30s"), 104);
+    assert_eq!(
+        BTreeSet::from_iter(earlier(&config)),
+        BTreeSet::from([(first, 130), (fixed, 134)])
+    );
+}
+
+#[test]
+fn a_withdrawn_version_is_forgotten_when_it_expires_or_is_dropped() {
+    let (mut config, [first, second]) = released("30s");
+    commit(&mut config, release(second, "0s"), 110);
+    assert_eq!(count_withdrawn(&config), 1);
+
+    let mut expired = config.clone();
+    commit(&mut expired, release(second, "1s"), 130);
+    assert_eq!(count_withdrawn(&expired), 0);
+
+    let change = ContentsChange::Drop {
+        uploads: Vec::new(),
+        versions: vec![first],
+    };
+    let entry = (1, Timestamp::from_secs(111));
+    let contents = &mut config.contents;
+    let touched = contents.apply(&PLATFORM, &change, BTreeSet::new, entry);
+    let key = RecordKey::Withdrawn(PLATFORM, name("app"), first);
+    assert!(touched.unwrap().contains(&key));
+    undo(&mut config, 3..4, release(second, "30s"), 120);
+    assert!(earlier(&config).is_empty());
+}
+
+#[test]
+fn a_deleted_team_loses_its_withdrawn_versions() {
+    let mut config = Config::default();
+    commit(&mut config, put(Kind::Team, "pay", &json!({"owns": []})), 1);
+    for path in ["assets/1.js", "assets/2.js"] {
+        let digest = assume(&mut config, &team("pay"), &[(path, "")]);
+        let spec = json!({"digest": digest, "assets": "/assets"});
+        commit(&mut config, put(Kind::Site, "pay.app", &spec), 2);
+    }
+    commit(&mut config, delete(Kind::Site, "pay.app"), 3);
+    assert_eq!(count_withdrawn(&config), 1);
+    commit(&mut config, delete(Kind::Team, "pay"), 4);
+    assert_eq!(count_withdrawn(&config), 0);
 }
 
 #[test]

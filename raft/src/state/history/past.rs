@@ -270,6 +270,9 @@ impl Past {
             let keys = first_key(open.revision)..first_key(open.revision.next());
             for ((_, kind, name), old) in self.history.old.range(keys) {
                 restore_object(&mut config, *kind, name.clone(), old.clone());
+                if *kind == Kind::Site {
+                    config.restore_earlier_versions(name, open.revision);
+                }
             }
             config.held_back = Some(open.revision);
         }

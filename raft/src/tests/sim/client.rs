@@ -155,6 +155,7 @@ impl Simulation {
             confirm_within: waits.then(|| ms(500, 5_000)),
             guard,
             reverts_unconfirmed: None,
+            undoes: std::ops::Range::default(),
             intent: model::gate::Intent::default(),
             keep: Vec::new(),
         }

@@ -1,6 +1,6 @@
 //! Reverts one change, or rolls the config back to a revision.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use model::{
     Change, Code, Config, Kind, Name, Op, Owner, Revision,
@@ -66,6 +66,14 @@ impl Undo {
             }
         }
         Ok((ops, differences))
+    }
+
+    /// Returns the revisions that are undone in a config at the `current` revision.
+    fn undone(self, revision: Revision, current: Revision) -> Range<Revision> {
+        match self {
+            Self::Revert => revision..revision.next(),
+            Self::Rollback => revision.next()..current.next(),
+        }
     }
 
     /// Returns the default change message.
@@ -224,6 +232,7 @@ async fn undo(
             base: Some(requested_base.unwrap_or(current)),
             keep: keep.clone(),
             reverts_unconfirmed: reverts_unconfirmed.then_some(revision),
+            undoes: undo.undone(revision, current),
             ..Edit::default()
         };
         match write::submit(node, &call, edit).await {

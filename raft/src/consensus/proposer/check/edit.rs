@@ -177,6 +177,7 @@ impl ProjectedState<'_> {
             link,
             action: edit.action.clone(),
             reverts_unconfirmed: edit.reverts_unconfirmed,
+            undoes: edit.undone_for_sites(),
             ..Request::new(&edit.author, Command::Change(change))
         };
         // An edit that creates and deletes the same object produces a revision that can't be

@@ -469,3 +469,57 @@ async fn an_overtaken_batch_is_not_compiled_and_ends_at_its_first_refusal() {
     freeze(&mut leader);
     leader.assert_alone(upstream("a"), FROZEN);
 }
+
+fn release(digest: Digest, keep: &str) -> Op {
+    let doc = format!(r#"{{"assets":"/assets","digest":"{digest}","keep":"{keep}"}}"#);
+    put(Kind::Site, "app", &doc)
+}
+
+/// Returns a leader whose site has got the second version in revision 2.
+fn with_two_releases() -> (Leader, [Digest; 2]) {
+    let mut leader = Leader::new(&[]);
+    let digests = ["assets/1.js", "assets/2.js"].map(|path| {
+        let contents = &mut leader.state.config.contents;
+        let files = [(path, path.as_bytes())];
+        contents.assume_files(&Holder(None), files).unwrap()
+    });
+    for digest in digests {
+        leader.commit(vec![release(digest, "1h").into()]);
+    }
+    (leader, digests)
+}
+
+fn earlier_versions(config: &Config) -> Vec<Digest> {
+    let versions = config.contents.earlier_of(&name("app"));
+    versions.map(|(digest, _)| digest).collect()
+}
+
+#[tokio::test]
+async fn only_the_entry_of_a_site_names_the_revisions_that_it_undoes() {
+    let undoing = |op| Edit {
+        undoes: Revision(3)..Revision(4),
+        ..edit(op)
+    };
+    let (mut leader, [first, second]) = with_two_releases();
+    leader.commit(vec![delete(Kind::Site, "app").into()]);
+    leader.commit(vec![undoing(release(second, "1h")).into()]);
+    assert_eq!(earlier_versions(&leader.state.config), [first]);
+
+    let requests = leader.commit(vec![undoing(upstream("a")).into()]);
+    assert_eq!(requests[0].undoes, Revision(0)..Revision(0));
+}
+
+#[tokio::test]
+async fn an_open_change_keeps_the_versions_that_it_withdraws_for_its_revert() {
+    let (mut leader, [first, second]) = with_two_releases();
+    leader.commit(vec![tentative(edit(release(second, "0s"))).into()]);
+    assert!(earlier_versions(&leader.state.config).is_empty());
+
+    let past = leader.state.past();
+    assert_eq!(earlier_versions(&past.without_open_change()), [first]);
+    let in_use = past.versions_in_use(&Holder(None), crate::runtime::now());
+    assert!(in_use.contains(&first));
+
+    leader.commit(vec![reverting(3, edit(release(second, "1h"))).into()]);
+    assert_eq!(earlier_versions(&leader.state.config), [first]);
+}
