@@ -100,6 +100,11 @@ impl Rollouts {
     pub(crate) fn served(&self) -> watch::Receiver<Arc<Config>> {
         self.served.subscribe()
     }
+
+    /// Has the data plane install its config again, which retries the closed objects.
+    pub(crate) fn reinstall(&self) {
+        self.served.send_modify(|_| {});
+    }
 }
 
 /// Adds the responder for the query about rollouts.

@@ -242,7 +242,11 @@ impl Runner {
             expiry::remove_periodically(cluster, node.clocks.subscribe())
         });
         self.spawn_restarted(cluster, uploads::migration::run_on_leader);
-        self.spawn_restarted(cluster, |_, cluster| uploads::repair::run(cluster));
+        let rollouts = self.rollouts.clone();
+        self.spawn_restarted(cluster, move |_, cluster| {
+            let rollouts = rollouts.clone();
+            uploads::repair::run(cluster, move || rollouts.reinstall())
+        });
         self.spawn_restarted(cluster, |node, cluster| {
             uploads::expiry::drop_periodically(cluster, node.clocks.subscribe())
         });

@@ -8,7 +8,7 @@
 //! Chunks are deleted after a snapshot, if neither it nor the newest state needs them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Read},
     path::{Path, PathBuf},
     sync::{
@@ -95,8 +95,9 @@ pub(crate) struct ChunkStore {
     folder: PathBuf,
     writes: Mutex<Writes>,
     syncing: Mutex<()>,
-    /// The chunks that could not be read, and wait for their repair.
-    damaged: Mutex<BTreeSet<ChunkId>>,
+    /// The chunks that could not be read, and wait for their repair. They take turns, so that a
+    /// chunk that no member has does not starve the others.
+    damaged: Mutex<VecDeque<ChunkId>>,
     damage_found: Notify,
     /// Each [`ChunkPin`] is a clone.
     pins: Arc<()>,
@@ -125,9 +126,10 @@ pub(crate) struct ChunkPin {
 impl ReadChunks for ChunkStore {
     fn read(&self, holder: &Holder, digest: Digest) -> Result<Chunk, ReadError> {
         self.try_read(holder, digest).inspect_err(|_| {
+            let id = (holder.clone(), digest);
             let mut damaged = self.damaged.lock();
-            if damaged.len() < DAMAGED_MAX {
-                damaged.insert((holder.clone(), digest));
+            if damaged.len() < DAMAGED_MAX && !damaged.contains(&id) {
+                damaged.push_back(id);
             }
             self.damage_found.notify_one();
         })
@@ -158,7 +160,7 @@ impl ChunkStore {
     /// Waits for a chunk that could not be read. This does not block the thread.
     pub(crate) async fn next_damaged(&self) -> ChunkId {
         loop {
-            let next = self.damaged.lock().pop_first();
+            let next = self.damaged.lock().pop_front();
             if let Some(id) = next {
                 return id;
             }
@@ -497,6 +499,20 @@ mod tests {
         let read = rig.state.clone();
         rig.upload("again");
         assert_eq!(rig.chunks_after_sweep(&read, &read), 3);
+    }
+
+    #[tokio::test]
+    async fn damaged_chunks_take_turns() {
+        let rig = Rig::new();
+        let [first, second] = [b"1", b"2"].map(|data| Digest::new(data));
+        for digest in [first, first, second] {
+            assert!(rig.store.read(&Holder(None), digest).is_err());
+        }
+        for expected in [first, second, first] {
+            let (holder, digest) = rig.store.next_damaged().await;
+            assert_eq!(digest, expected);
+            assert!(rig.store.read(&holder, digest).is_err());
+        }
     }
 
     #[test]

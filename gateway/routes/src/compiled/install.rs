@@ -47,6 +47,7 @@ impl CompiledConfig {
     ///
     /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
     ///   stage, or a requirement, secret, site or team has changed.
+    /// - All sites are examined for repaired files.
     /// - All upstreams are examined if a certificate or secret has changed.
     /// - With `http_proxy`, a change of a route, policy or sink examines the references of all
     ///   routes, policies and sinks.

@@ -16,7 +16,7 @@ use base::{clock::Timestamp, media_type, weight};
 use http::{HeaderMap, header};
 use model::{
     Config, Name, Site, Violation,
-    files::{FILES_MAX, File, Holder, ReadError},
+    files::{Digest, FILES_MAX, File, Holder, ReadError},
 };
 use percent_encoding::percent_decode_str;
 
@@ -27,7 +27,7 @@ use crate::compiled::{CompiledConfig, CompiledRoute, route::NewPath};
 /// The file that a folder serves.
 pub const INDEX: &str = "index.html";
 /// The page for the status 404.
-const NOT_FOUND_PAGE: &str = "404.html";
+pub const NOT_FOUND_PAGE: &str = "404.html";
 
 /// The files that a site serves. All routes of the site share it.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub struct CompiledSite {
     fallback: Option<Box<str>>,
     /// The folder of the assets, without a slash at either end.
     assets: Option<Box<str>>,
+    /// The earlier versions whose lists could not be read.
+    unreadable: Vec<Digest>,
 }
 
 /// The answer of a site to GET or HEAD.
@@ -93,6 +95,7 @@ impl CompiledSite {
             files: HashMap::with_capacity_and_hasher(list.files().len(), RandomState::new()),
             fallback: spec.fallback.as_deref().map(without_slashes),
             assets: spec.assets.as_deref().map(without_slashes),
+            unreadable: Vec::new(),
         };
         for (path, file) in list.files() {
             let is_asset = site.is_below_assets(path);
@@ -115,6 +118,7 @@ impl CompiledSite {
                 Ok(list) => list,
                 Err(error) => {
                     tracing::warn!(site = %name, %error, "can't read an earlier version of a site");
+                    self.unreadable.push(digest);
                     continue;
                 }
             };
@@ -126,6 +130,13 @@ impl CompiledSite {
                 self.add(path, file, true, Some(until));
             }
         }
+    }
+
+    /// True if the site lacks the assets of an earlier version whose list can be read by now. May
+    /// block the thread.
+    pub(super) fn has_repaired_version(&self, config: &Config) -> bool {
+        let mut digests = self.unreadable.iter();
+        digests.any(|digest| config.contents.read_list(&self.holder, *digest).is_ok())
     }
 
     /// Adds a file, unless the site has its path already.

@@ -120,6 +120,29 @@ fn a_damaged_chunk_is_never_served_and_comes_back_from_another_node() {
     wait_until_served(node, &folder);
 }
 
+#[test]
+fn a_site_with_a_damaged_list_reopens_after_the_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let gwctl = Gwctl::new(dir.path());
+    let folder = dir.path().join("public");
+    write_file(&folder.join("index.html"), "home");
+    let cluster = Cluster::form(3);
+    let leader = cluster.leader();
+    publish(&gwctl, &cluster.nodes[leader], &folder);
+
+    let node = &cluster.nodes[cluster.others(leader)[0]];
+    for chunk in list_files(&node.data.join("files")) {
+        fs::write(chunk, "damaged").unwrap();
+    }
+    // This change makes each node read the list again.
+    let command = site_set(&cluster.nodes[leader], &folder);
+    gwctl.must(&format!("{command} --fallback /index.html"));
+    until_true("the node serves the fallback", || {
+        let headers = [("host", HOST), ("accept", "text/html")];
+        http::get(node.proxy, "/cart", &headers).is_ok_and(|answer| answer.status == 200)
+    });
+}
+
 /// Begins to upload the folder through the leader, and kills the leader when some chunks have
 /// arrived.
 fn kill_in_upload(gwctl: &Gwctl, leader: &mut Node, folder: &Path) {

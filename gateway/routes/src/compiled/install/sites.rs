@@ -7,8 +7,8 @@ use model::{Config, Kind, Name, Site, objects::Diff};
 use crate::compiled::{CompiledConfig, site::CompiledSite};
 
 impl CompiledConfig {
-    /// Compiles new and changed sites, and removes deleted ones. Then compiles their routes again,
-    /// because a route's cached responses and its validity depend on its site.
+    /// Compiles new, changed and repaired sites, and removes deleted ones. Then compiles the routes
+    /// of changed sites again, because a route's cached responses and validity depend on its site.
     pub(super) fn install_sites(&mut self, config: &Config) {
         let old = self.config.sites.clone();
         let mut changed = BTreeSet::new();
@@ -19,6 +19,14 @@ impl CompiledConfig {
                     self.sites.remove(name);
                 }
                 Diff::Put(name, _, entry) => self.install_site(name, &entry.spec, config),
+            }
+        }
+        for (name, entry) in &config.sites {
+            if self
+                .site(name)
+                .is_some_and(|site| site.has_repaired_version(config))
+            {
+                self.install_site(name, &entry.spec, config);
             }
         }
         if changed.is_empty() {

@@ -1,8 +1,11 @@
 //! Tests of successive compiled configs: which parts are reused, and which configs are rejected.
 
+use std::ops::Range;
+
 use model::{
     Kind, Revision,
     config::{Secrets, StoredObject},
+    files::{Chunk, Digest, FileList, Holder},
 };
 
 use super::*;
@@ -199,4 +202,55 @@ fn only_the_rate_secret_comes_from_the_rate_pepper() {
         compiled.peppers.iter().map(digest).collect()
     };
     assert_eq!(digests(&kept), digests(&restarted));
+}
+
+/// Gives the config a version with one file, but not its chunks, which it returns.
+fn add_damaged_version(config: &mut Config, path: &str, text: &str) -> (Digest, Vec<Chunk>) {
+    let (digest, chunks) = FileList::chunks_of([(path, text.as_bytes())]).unwrap();
+    config.contents.assume_version(&Holder(None), digest);
+    (digest, chunks)
+}
+
+#[test]
+fn the_same_config_gets_the_repaired_versions_of_a_site() {
+    let mut config = Config::default();
+    let mut damaged = Vec::new();
+    for path in ["assets/1.js", "assets/2.js"] {
+        let (digest, chunks) = add_damaged_version(&mut config, path, "");
+        damaged.push(chunks);
+        let spec = serde_json::json!({"digest": digest, "assets": "/assets"});
+        let ops = [testkit::put(Kind::Site, "s", &spec)];
+        let after = config.with_ops(&ops);
+        let mut contents = after.contents.clone();
+        contents.follow(&ops, [&config, &after], &Range::default(), Timestamp::now());
+        config = after;
+        config.contents = contents;
+    }
+    let mut compiled = CompiledConfig::empty().install_closing(&config).unwrap();
+    assert!(compiled.is_closed(Kind::Site, &name("s")));
+
+    for expected in [1, 2] {
+        let chunks = damaged.pop().unwrap();
+        config.contents.add_in_memory(&Holder(None), chunks);
+        compiled = compiled.install(&config).unwrap();
+        let site = compiled.site(&name("s")).unwrap();
+        assert_eq!(site.files().count(), expected);
+    }
+}
+
+#[test]
+fn the_same_config_reopens_a_policy_whose_schema_is_repaired() {
+    let mut config = Config::default();
+    let openapi = r#"{"openapi":"3.1.0","info":{"title":"a","version":"1"},
+        "paths":{"/a":{"get":{"responses":{"200":{"description":"a"}}}}}}"#;
+    let (digest, chunks) = add_damaged_version(&mut config, "openapi.json", openapi);
+    let schema = format!(r#"{{"digest":"{digest}"}}"#);
+    put(&mut config, Kind::Schema, "s", &schema);
+    let policy = r#"{"type":"validate","schema":"s"}"#;
+    put(&mut config, Kind::Policy, "p", policy);
+    let closed = CompiledConfig::empty().install_closing(&config).unwrap();
+    assert!(closed.is_closed(Kind::Policy, &name("p")));
+
+    config.contents.add_in_memory(&Holder(None), chunks);
+    assert!(closed.install(&config).unwrap().closed_objects().is_empty());
 }
