@@ -29,7 +29,8 @@ pub(crate) const REVERTED: u8 = 9;
 const HARMFUL: u8 = 10;
 
 /// The message for a change that lacks `--unprotect`.
-const UNPROTECTED: &str = "this change ends a protection; nothing was changed";
+const UNPROTECTED: &str =
+    "this change ends a protection or leaves a gap in one; nothing was changed";
 
 /// The error of a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

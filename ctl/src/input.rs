@@ -83,7 +83,7 @@ pub(crate) fn ask_to_unprotect(
     refusal: &CommandError,
     names: &[String],
 ) -> Result<(), CommandError> {
-    let mut question = "This change ends a protection:\n".to_owned();
+    let mut question = "This change ends a protection or leaves a gap in one:\n".to_owned();
     for line in &refusal.lines {
         question += &format!("  - {}\n", sanitize(&line.to_string()));
     }

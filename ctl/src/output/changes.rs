@@ -92,7 +92,7 @@ fn format_plan(planned: &WriteResult) -> String {
     );
     if let Some(flag) = gate::flag(&planned.unprotect) {
         text += &format!(
-            "This change ends a protection, and needs {}\n",
+            "This change ends a protection or leaves a gap in one, and needs {}\n",
             sanitize(&flag)
         );
     }

@@ -314,7 +314,10 @@ async fn apply(
                 .into_violations()
                 .map_or_else(Failure::transient, invalid);
             failure.errors.extend(flag.iter().map(|flag| {
-                format!("this save ends a protection. To confirm it, run: gwctl confirm {flag}")
+                format!(
+                    "this save ends a protection or leaves a gap in one. To confirm it, run: \
+                     gwctl confirm {flag}"
+                )
             }));
             Failure { flag, ..failure }
         })?;

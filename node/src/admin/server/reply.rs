@@ -103,7 +103,9 @@ impl ApiError {
                 "A team confirms only the loss of its own protections: ask the platform".to_owned()
             }
         };
-        let detail = format!("this change ends a protection, so nothing was changed. {advice}");
+        let detail = format!(
+            "this change ends a protection or leaves a gap in one, so nothing was changed. {advice}"
+        );
         Self {
             violations,
             unprotect,

@@ -54,8 +54,8 @@ pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answe
         let detail = match flag {
             // The flag may name objects that a team can't see.
             Some(flag) if call.caller.visibility.is_all() => format!(
-                "the last save of `gwnode serve` ends a protection, and `gwctl doctor` shows an \
-                 example. To confirm the save, run: gwctl confirm {flag}"
+                "the last save of `gwnode serve` ends a protection or leaves a gap in one, and \
+                 `gwctl doctor` shows an example. To confirm the save, run: gwctl confirm {flag}"
             ),
             _ => "no change waits for a confirmation. If one did, `gwctl audit` says how it has \
                   ended"
