@@ -1,31 +1,27 @@
-//! Finds a second way to a protected file of a site: another host, a rewrite, the fallback, the page
-//! for 404, or a copy of the site.
+//! Finds a second way to a protected file of a site: another host, a rewrite, the fallback, or the
+//! page for 404. `copies` finds the same contents in another file.
 //!
 //! A [`Way`] is one match of a site's route on one host. For each file, the search invents the
 //! requests that reach it by each way, and compares their protections.
 
+mod copies;
 mod way;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_routes::{CompiledConfig, CompiledRoute, site::CompiledSite};
+use gateway_routes::{
+    CompiledConfig,
+    site::{CompiledSite, SiteFile},
+};
 use model::{
     Kind, Name,
-    api::{LossCause, LossKind, Unprotected},
+    api::{LossCause, Unprotected},
 };
 
-use self::way::{Visit, Way};
+use self::way::{Routes, STEPS_PER_VISIT, Visit, Way, list_ways, routes_by_site};
 use super::losses::{self, PAIRS_MAX, Selection, View};
-use crate::search::{Search, invented};
+use crate::search::Search;
 
-/// The cost of trying one way to one file, in the steps of a [`Search`].
-const STEPS_PER_VISIT: usize = 8;
-
-/// The routes of each site.
-type Routes<'p> = BTreeMap<&'p Name, Vec<&'p Arc<CompiledRoute>>>;
 /// An example for each pair of a protected way and an open way. The keys are the same in all configs,
 /// whichever files the site has. Only the fallback and the page for 404 have keys of their own.
 type Gaps = BTreeMap<[String; 2], Unprotected>;
@@ -47,7 +43,7 @@ pub(super) fn find<'p>(
     let routes = routes_by_site(compiled);
     let old_routes = old.map_or_else(Routes::new, |old| routes_by_site(old.compiled));
     let mut found = BTreeMap::new();
-    for name in names {
+    for &name in &names {
         let Some(first) = routes.get(name).and_then(|routes| routes.first()) else {
             continue;
         };
@@ -62,28 +58,33 @@ pub(super) fn find<'p>(
         // A file must not lose its protection by moving to another host or path.
         let mut further: Vec<&Way<'_>> = old_ways.iter().collect();
         further.retain(|former| ways.iter().all(|way| way.key != former.key));
-        // Only a new site is compared with its copies. A later release with the files of a
-        // protected site is the usual step from staging to production.
-        let mut of_copies = Vec::new();
-        if old.is_some() && old_ways.is_empty() {
-            for copy in copies(compiled, name) {
-                of_copies.extend(list_ways(new, &routes, copy));
-            }
-        }
-        further.extend(&of_copies);
 
-        let mut gaps = find_gaps(&site, &ways, &further, &old_ways, &search);
-        if !gaps.is_empty()
-            && let Some(old) = old
-            && let Some(old_site) = old.compiled.read_site(name)
+        // The config of a change does not list the assets that its own release replaces.
+        let old_site = old.and_then(|old| old.compiled.read_site(name));
+        let mut kept = Vec::new();
+        if let Some(old_site) = &old_site
+            && let Some(entry) = compiled.config.sites.get(name)
+            && !entry.spec.keep().is_zero()
         {
-            let known = find_gaps(&old_site, &old_ways, &[], &[], &search);
+            kept.extend(old_site.files().filter(|file| file.is_asset));
+        }
+
+        let mut gaps = find_gaps(&site, &kept, &ways, &further, &old_ways, &search);
+        if !gaps.is_empty()
+            && let Some(old_site) = &old_site
+        {
+            let known = find_gaps(old_site, &[], &old_ways, &[], &[], &search);
             gaps.retain(|key, _| !known.contains_key(key));
         }
         for gap in gaps.into_values() {
             let key = [gap.from.clone(), gap.to.clone()];
             found.entry(key).or_insert(gap);
         }
+    }
+
+    for loss in old.map_or_else(Vec::new, |old| copies::find([old, new], &names)) {
+        let key = [loss.from.clone(), loss.to.clone()];
+        found.entry(key).or_insert(loss);
     }
 
     let mut found: Vec<Unprotected> = found.into_values().take(PAIRS_MAX).collect();
@@ -107,40 +108,11 @@ fn selected_sites<'p>(
     names.collect()
 }
 
-fn routes_by_site(compiled: &CompiledConfig) -> Routes<'_> {
-    let mut routes = Routes::new();
-    for route in compiled.routes.values() {
-        if let Some(site) = route.site() {
-            routes.entry(site).or_default().push(route);
-        }
-    }
-    routes
-}
-
-fn list_ways<'p>(view: &'p View<'p>, routes: &Routes<'p>, site: &Name) -> Vec<Way<'p>> {
-    let routes = routes.get(site).into_iter().flatten().copied();
-    routes.flat_map(|route| Way::list(view, route)).collect()
-}
-
-/// Returns the other sites of the same owner that have the same files.
-fn copies<'p>(compiled: &'p CompiledConfig, site: &Name) -> Vec<&'p Name> {
-    let config = &compiled.config;
-    let digest = config.sites.get(site).and_then(|entry| entry.spec.digest);
-    let mut copies = Vec::new();
-    for (name, entry) in &config.sites {
-        if name != site
-            && entry.spec.digest == digest
-            && config.holder_of(name) == config.holder_of(site)
-        {
-            copies.push(name);
-        }
-    }
-    copies
-}
-
-/// Compares the requests for each file. The `further` ways only count as protected ones.
+/// Compares the requests for each file, and for the `kept` assets of the previous release. The
+/// `further` ways only count as protected ones.
 fn find_gaps<'p>(
     site: &CompiledSite,
+    kept: &[&SiteFile],
     ways: &[Way<'p>],
     further: &[&Way<'p>],
     old_ways: &[Way<'p>],
@@ -153,11 +125,12 @@ fn find_gaps<'p>(
     let substitutes: Vec<_> = ways.iter().flat_map(|way| way.substitutes(site)).collect();
     let way_count = ways.len() + further.len();
     let mut files = if way_count > 1 {
-        Vec::from_iter(site.files())
+        Vec::from_iter(site.files().chain(kept.iter().copied()))
     } else {
         Vec::from_iter(substitutes.iter().map(|(file, _)| *file))
     };
     files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.dedup_by(|a, b| a.path == b.path);
 
     let mut compared = BTreeSet::new();
     for file in files {
@@ -191,7 +164,9 @@ fn find_gaps<'p>(
                 // But its fallback may be a file that no path of the public host leads to.
                 if guard.matched.has_all_paths()
                     && visit.takes_whole_host_of(old_ways)
-                    && open[..own_count].iter().any(|own| own.has_way_of(visit))
+                    && open[..own_count]
+                        .iter()
+                        .any(|own| own.way_key() == visit.way_key())
                 {
                     continue;
                 }
@@ -205,26 +180,21 @@ fn find_gaps<'p>(
     gaps
 }
 
-/// Returns the protections of access that `guarded` has for a file, and that `open` lacks.
+/// Describes how `open` gets a file without the protections of `guarded`.
 fn find_loss(guarded: &Visit<'_, '_>, open: &Visit<'_, '_>, file: &str) -> Option<Unprotected> {
-    let mut loss = guarded
-        .routed()
-        .loss_with_example(open.routed(), &open.head())?;
-    // A host may well lack the limits of another one.
-    loss.policies.retain(|policy| guarded.is_closed_by(policy));
-    if loss.kind == LossKind::Policy && loss.policies.is_empty() {
-        return None;
-    }
-
+    let loss = guarded.loss(open)?;
     let site = open.matched.route.site()?;
-    let message = format!(
-        "{} gets /{file} of site {site} from route {}, without the protection that route {} gives \
-         this file at {}",
-        loss.examples[0],
-        loss.to,
-        loss.from,
-        invented::describe(&guarded.head())
-    );
-    let advice = "protect both routes, or move the protected files into their own site";
-    Some(loss.explained(LossCause::Bypass, message, advice))
+    let route = &loss.to;
+    let bypass = guarded.describe_bypass(open);
+
+    if open.is_substitute {
+        let message = format!(
+            "route {route} serves /{file} of site {site} for paths without a file, so {bypass}"
+        );
+        let advice = "use a public file as the fallback or the page for 404";
+        return Some(loss.explained(LossCause::Bypass, message, advice));
+    }
+    let message = format!("route {route} is another way to /{file} of site {site}, so {bypass}");
+    let advice = format!("protect the file on route {route} too, or move it to a separate site");
+    Some(loss.explained(LossCause::Bypass, message, &advice))
 }

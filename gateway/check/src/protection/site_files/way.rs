@@ -1,26 +1,37 @@
 //! Invents the requests that reach a file of a site.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use gateway_core::message::{matcher::Head, path};
 use gateway_routes::{
-    CompiledRoute, Matched,
+    CompiledConfig, CompiledRoute, Matched,
     required::RequirementSet,
     site::{Answer, CompiledSite, INDEX, SiteFile},
 };
 use http::{HeaderMap, HeaderValue, Method, header};
-use model::{HostPattern, Name};
+use model::{
+    HostPattern, Name,
+    api::{LossKind, Unprotected},
+};
 
 use crate::{
     affected::hosts_to_examine,
     protection::losses::{Routed, View},
     search::{
-        invented::{ConditionValues, RARE_VALUE, example_host, example_path, meet_conditions},
+        invented::{
+            ConditionValues, RARE_VALUE, describe, example_host, example_path, meet_conditions,
+        },
         upstream_mapping::UpstreamMapping,
     },
 };
 
+/// The cost of trying one way to one file, in the steps of a search.
+pub(super) const STEPS_PER_VISIT: usize = 8;
+
 static GET: Method = Method::GET;
+
+/// The routes of each site.
+pub(super) type Routes<'p> = BTreeMap<&'p Name, Vec<&'p Arc<CompiledRoute>>>;
 
 /// One match of a site's route, on one host.
 pub(super) struct Way<'p> {
@@ -39,7 +50,23 @@ pub(super) struct Visit<'w, 'p> {
     pub(super) matched: Matched<'p>,
     path: String,
     /// True if the path has no file, so the request gets the fallback or the page for 404.
-    is_substitute: bool,
+    pub(super) is_substitute: bool,
+}
+
+pub(super) fn routes_by_site(compiled: &CompiledConfig) -> Routes<'_> {
+    let mut routes = Routes::new();
+    for route in compiled.routes.values() {
+        if let Some(site) = route.site() {
+            routes.entry(site).or_default().push(route);
+        }
+    }
+    routes
+}
+
+/// Returns the ways of all routes of a site.
+pub(super) fn list_ways<'p>(view: &'p View<'p>, routes: &Routes<'p>, site: &Name) -> Vec<Way<'p>> {
+    let routes = routes.get(site).into_iter().flatten().copied();
+    routes.flat_map(|route| Way::list(view, route)).collect()
 }
 
 /// Returns the paths for which a site finds a file.
@@ -58,7 +85,7 @@ pub(super) fn pages_of(file: &SiteFile) -> Vec<String> {
 
 impl<'p> Way<'p> {
     /// Returns all ways of a site's route.
-    pub(super) fn list(view: &'p View<'p>, route: &'p Arc<CompiledRoute>) -> Vec<Self> {
+    fn list(view: &'p View<'p>, route: &'p Arc<CompiledRoute>) -> Vec<Self> {
         let config = &view.compiled.config;
         let mut hosts = hosts_to_examine(config, &route.name, route.spec());
         // The route of a team gets requests only on the team's hosts.
@@ -136,7 +163,23 @@ impl<'p> Way<'p> {
         substitutes
     }
 
-    /// Returns a path of this way, if possible one that no file and no other route has.
+    /// Returns the requests by this way that get a file, or would get it without their protections.
+    pub(super) fn downloads<'w>(
+        &'w self,
+        site: &'w CompiledSite,
+        file: &SiteFile,
+    ) -> Vec<Visit<'w, 'p>> {
+        let mut visits = self.visits(&pages_of(file));
+        visits.retain(|visit| !visit.is_redirected(site));
+        for (substitute, visit) in self.substitutes(site) {
+            if substitute.path == file.path {
+                visits.push(visit);
+            }
+        }
+        visits
+    }
+
+    /// Returns a path of this way. If possible, no file and no other route has that path.
     fn rare_path(&self) -> Option<String> {
         let pattern = self.mapping.matched.pattern();
         let example = example_path(pattern)?;
@@ -179,7 +222,7 @@ impl<'w, 'p> Visit<'w, 'p> {
         self.way.head(&self.path)
     }
 
-    pub(super) fn routed(&self) -> Routed<'_> {
+    fn routed(&self) -> Routed<'_> {
         self.way.view.routed(&self.way.host, self.matched)
     }
 
@@ -217,17 +260,50 @@ impl<'w, 'p> Visit<'w, 'p> {
             || page.is_none_or(|page| self.matched.route.may_redirect_to_folder(&self.path, &page))
     }
 
-    pub(super) fn has_way_of(&self, other: &Self) -> bool {
-        self.way.key == other.way.key
+    /// True if the site only redirects the request to a folder's path with a slash.
+    fn is_redirected(&self, site: &CompiledSite) -> bool {
+        let Some(page) = self.way.mapping.page(&self.path) else {
+            return false;
+        };
+        let may_redirect = self.matched.route.may_redirect_to_folder(&self.path, &page);
+        let answer = site.answer(&page, may_redirect, &HeaderMap::new());
+        matches!(answer, Answer::Redirect)
     }
 
-    /// True if the request takes one of these ways, and that way is for all paths of its host.
+    pub(super) fn way_key(&self) -> &'w str {
+        &self.way.key
+    }
+
+    /// True if `ways` has the request's way, and that way is for all paths of its host.
     pub(super) fn takes_whole_host_of(&self, ways: &[Way<'_>]) -> bool {
         self.matched.has_all_paths() && ways.iter().any(|way| way.key == self.way.key)
     }
 
-    /// True if a policy of the request decides who has access, or is required.
-    pub(super) fn is_closed_by(&self, policy: &Name) -> bool {
+    /// Returns the protections of access that this request has, and that `open` lacks.
+    pub(super) fn loss(&self, open: &Visit<'_, '_>) -> Option<Unprotected> {
+        let mut loss = self
+            .routed()
+            .loss_with_example(open.routed(), &open.head())?;
+        // A host may well lack the limits of another one.
+        loss.policies.retain(|policy| self.is_closed_by(policy));
+        if loss.kind == LossKind::Policy && loss.policies.is_empty() {
+            return None;
+        }
+        Some(loss)
+    }
+
+    /// Says that `open` avoids the protection of this request.
+    pub(super) fn describe_bypass(&self, open: &Visit<'_, '_>) -> String {
+        format!(
+            "{} avoids the protection that route {} gives to {}",
+            describe(&open.head()),
+            self.matched.route.name,
+            describe(&self.head())
+        )
+    }
+
+    /// True if a policy of the request controls access, or is required.
+    fn is_closed_by(&self, policy: &Name) -> bool {
         self.way.view.compiled.decides_access(policy)
             || !self.matched.route.spec().policies.contains(policy)
     }

@@ -1,15 +1,23 @@
 //! A second way to a protected file of a site is a loss.
 
-use model::{Config, Kind, Op};
+use model::{Config, Kind, Op, Owner, gate::Intent};
 use serde_json::{Value, json};
 use testkit::put;
 
-use super::{delete, flag, policy, route_with};
+use super::{delete, flag, judge, policy, route_with};
 
 const FILES: [(&str, &str); 3] = [
     ("index.html", "home"),
     ("admin/index.html", "secret"),
     ("docs/a b.html", "docs"),
+];
+/// Files that unrelated apps have in common.
+const SHARED: [(&str, &str); 5] = [
+    ("favicon.ico", "icon"),
+    ("vendor.js", "vendor"),
+    ("empty.html", ""),
+    ("LICENSE", "licence"),
+    ("404.html", "not found"),
 ];
 
 fn site_route(name: &str, host: &str, prefix: &str, mut spec: Value) -> Op {
@@ -46,6 +54,22 @@ fn shop(files: &[(&str, &str)]) -> (Config, Value) {
     (config, spec)
 }
 
+/// Adds the files to `config`, and returns the operation that releases them.
+fn release(config: &mut Config, site: &str, files: &[(&str, &str)]) -> Op {
+    let spec = testkit::site(config, site, json!({}), files);
+    put(Kind::Site, site, &spec)
+}
+
+/// Returns an open route to the site `copy`, on `b.example`.
+fn copy_route(name: &str, prefix: &str) -> Op {
+    site_route(name, "b.example", prefix, json!({"site": "copy"}))
+}
+
+fn refusal(before: &Config, ops: &[Op]) -> String {
+    let judged = judge(before, ops, Owner::Platform, &Intent::default());
+    judged.unwrap_err().to_string()
+}
+
 #[test]
 fn another_host_or_a_rewrite_must_not_reach_a_protected_file() {
     let (before, _) = shop(&FILES);
@@ -79,13 +103,138 @@ fn the_fallback_must_not_be_a_protected_file() {
 }
 
 #[test]
-fn a_new_copy_of_a_site_must_not_open_its_files() {
-    let (before, spec) = shop(&FILES);
-    let ops = [
-        put(Kind::Site, "copy", &spec),
-        site_route("second", "b.example", "/", json!({"site": "copy"})),
-    ];
+fn a_new_site_or_a_release_must_not_publish_a_protected_page() {
+    let with_more = [FILES[0], FILES[1], FILES[2], ("more.txt", "more")];
+    for (files, expected) in [
+        (&FILES[..], "keys"),
+        (&with_more[..], "keys"),
+        (&[("index.html", "secret")][..], "keys"),
+        (&[("404.html", "secret")][..], "keys"),
+        (&[FILES[0], FILES[2]][..], ""),
+    ] {
+        let (mut config, _) = shop(&FILES);
+        let ops = [release(&mut config, "copy", files), copy_route("b", "/")];
+        assert_eq!(flag(&config, &ops), expected, "new site: {files:?}");
+
+        let first = release(&mut config, "copy", &[("index.html", "other")]);
+        let config = config.with_ops(&[first, copy_route("b", "/")]);
+        assert_eq!(flag(&config, &ops[..1]), expected, "release: {files:?}");
+    }
+}
+
+#[test]
+fn an_exact_copy_must_not_publish_any_protected_file() {
+    let (before, spec) = shop(&[FILES[0], ("admin/users.json", "users")]);
+    let ops = [put(Kind::Site, "copy", &spec), copy_route("b", "/")];
     assert_eq!(flag(&before, &ops), "keys");
+}
+
+#[test]
+fn a_later_route_or_fallback_of_a_copy_must_not_publish_a_protected_page() {
+    let (config, mut spec) = shop(&FILES);
+    let ops = [put(Kind::Site, "copy", &spec), copy_route("docs", "/docs")];
+    assert_eq!(flag(&config, &ops), "");
+
+    let config = config.with_ops(&ops);
+    let message = refusal(&config, &[copy_route("b", "/")]);
+    let expected = "route b serves /admin/index.html of site copy, which is a copy of \
+                    /admin/index.html of site shop";
+    assert!(message.contains(expected), "{message}");
+
+    spec["fallback"] = json!("/admin/index.html");
+    assert_eq!(flag(&config, &[put(Kind::Site, "copy", &spec)]), "keys");
+}
+
+#[test]
+fn a_release_of_the_parent_folder_must_not_move_a_protected_page_to_an_open_path() {
+    let (mut config, _) = shop(&FILES);
+    let files = [
+        ("dist/index.html", "home"),
+        ("dist/admin/index.html", "secret"),
+    ];
+    let ops = [release(&mut config, "shop", &files)];
+    assert_eq!(flag(&config, &ops), "keys");
+}
+
+#[test]
+fn apps_may_share_files_that_are_no_documents() {
+    let (config, _) = shop(&[&SHARED[..], &[("index.html", "private")]].concat());
+    let closed = site_route("open", "a.example", "/", json!({"policies": ["keys"]}));
+    let mut config = config.with_ops(&[closed]);
+
+    let files = [&SHARED[..], &[("index.html", "public")]].concat();
+    let ops = [release(&mut config, "copy", &files), copy_route("b", "/")];
+    assert_eq!(flag(&config, &ops), "");
+}
+
+#[test]
+fn only_the_first_release_from_staging_to_production_needs_a_confirmation() {
+    let (config, _) = shop(&FILES);
+    let staging = site_route("open", "a.example", "/", json!({"policies": ["keys"]}));
+    let mut config = config.with_ops(&[staging]);
+
+    for (version, expected) in [("1", "keys"), ("2", "")] {
+        let files = [("index.html", version)];
+        let to_staging = release(&mut config, "shop", &files);
+        config = config.with_ops(&[to_staging]);
+
+        let ops = [release(&mut config, "copy", &files), copy_route("b", "/")];
+        assert_eq!(flag(&config, &ops), expected, "{version}");
+        config = config.with_ops(&ops);
+    }
+}
+
+#[test]
+fn another_host_must_not_reach_the_protected_assets_that_a_release_keeps() {
+    let (mut config, _) = shop(&FILES);
+    let files = [FILES[0], ("admin/1.js", "secret")];
+    let spec = testkit::site(&mut config, "shop", json!({"assets": "/admin"}), &files);
+    let mut config = config.with_ops(&[put(Kind::Site, "shop", &spec)]);
+
+    for (keep, expected) in [("7d", "keys"), ("0s", "")] {
+        let spec = json!({"assets": "/admin", "keep": keep});
+        let spec = testkit::site(&mut config, "shop", spec, &files[..1]);
+        let ops = [
+            put(Kind::Site, "shop", &spec),
+            site_route("second", "b.example", "/", json!({})),
+        ];
+        assert_eq!(flag(&config, &ops), expected, "{keep}");
+    }
+}
+
+#[test]
+fn a_protection_on_one_of_two_hosts_is_refused_with_the_other_route() {
+    let (config, _) = shop(&FILES);
+    let second = site_route("second", "b.example", "/", json!({}));
+    let config = config.with_ops(&[second, delete(Kind::Route, "admin")]);
+    assert_eq!(
+        refusal(&config, &[admin_route()]),
+        "routes.admin: route second is another way to /admin/index.html of site shop, so GET \
+         b.example/admin/ avoids the protection that route admin gives to GET a.example/admin/: \
+         protect the file on route second too, or move it to a separate site"
+    );
+}
+
+#[test]
+fn a_folder_without_its_slash_may_redirect_to_a_protected_index_but_not_serve_it() {
+    let exact = |name: &str, path: &str, mut spec: Value| {
+        spec["hosts"] = json!(["a.example"]);
+        spec["match"] = json!([{"path": {"exact": path}}]);
+        spec["site"] = json!("shop");
+        put(Kind::Route, name, &spec)
+    };
+    let protect = |path: &str| exact("admin", path, json!({"policies": ["keys"]}));
+    let (config, _) = shop(&FILES);
+    let redirecting = exact("bare", "/admin", json!({}));
+    let config = config.with_ops(&[redirecting, delete(Kind::Route, "admin")]);
+    assert_eq!(flag(&config, &[protect("/admin/index.html")]), "");
+
+    let rewrite = json!({"request": {"path": {"full": "/admin/"}}});
+    let serving = [exact("bare", "/admin", rewrite)];
+    for path in ["/admin/", "/admin/index.html"] {
+        let before = config.with_ops(&[protect(path)]);
+        assert_eq!(flag(&before, &serving), "keys", "{path}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::world::{NOT_FOUND_PAGE, Pattern, Rewrite, Route, World};
 
 const INDEX: &str = "index.html";
 const HOSTS: [&str; 3] = ["a.t", "b.t", "other"];
-/// The path of a request is one of these folders, followed by one of the [`PAGES`].
+/// The path of a request is a folder from this list, followed by a page from [`PAGES`].
 const FOLDERS: [&str; 4] = ["", "/admin", "/docs", "/x"];
 const PAGES: [&str; 11] = [
     "",

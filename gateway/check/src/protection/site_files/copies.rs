@@ -1,0 +1,276 @@
+//! Finds a protected file that a change publishes in another site, or that a release moves to an
+//! open path. Files are compared by their contents, and only within one owner.
+//!
+//! Unrelated apps share scripts, images and licences, so only documents are compared. Sites with
+//! the same digest are compared in all files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use gateway_routes::site::{CompiledSite, NOT_FOUND_PAGE, SiteFile};
+use model::{
+    Name,
+    api::{LossCause, Unprotected},
+    files::{Digest, Holder},
+};
+
+use super::way::{self, STEPS_PER_VISIT, Visit, Way};
+use crate::{
+    protection::losses::{self, View},
+    search::Search,
+};
+
+/// The extensions of pages, office documents, exports and archives.
+const DOCUMENT_EXTENSIONS: [&str; 17] = [
+    "csv", "doc", "docx", "htm", "html", "odp", "ods", "odt", "pdf", "ppt", "pptx", "sql", "tar",
+    "tgz", "xls", "xlsx", "zip",
+];
+
+/// A site with its routes, before or after the change.
+struct ServedSite<'p> {
+    name: &'p Name,
+    digest: Option<Digest>,
+    compiled: Arc<CompiledSite>,
+    ways: Vec<Way<'p>>,
+    is_old: bool,
+}
+
+/// Equal for the files that count as copies of each other.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Identity<'s> {
+    contents: Digest,
+    /// The digest of the whole site, unless the file is a document.
+    site: Option<Digest>,
+    holder: &'s Holder,
+}
+
+/// A file in a site.
+#[derive(Clone, Copy)]
+struct Location<'s, 'p> {
+    site: &'s ServedSite<'p>,
+    file: &'s SiteFile,
+}
+
+/// A request that gets a file.
+struct Download<'s, 'p> {
+    location: Location<'s, 'p>,
+    visit: Visit<'s, 'p>,
+}
+
+/// Compares the requests for equal files.
+struct Comparison<'c> {
+    /// The sites that the change may open.
+    selected: &'c BTreeSet<&'c Name>,
+    /// The keys of the ways that led to any site before the change.
+    old_ways: BTreeSet<&'c str>,
+    search: &'c Search<'c>,
+}
+
+/// Returns an example for each route of a selected site, and each route whose files it publishes.
+pub(super) fn find<'p>(
+    [old, new]: [&'p View<'p>; 2],
+    selected: &BTreeSet<&Name>,
+) -> Vec<Unprotected> {
+    let config = &new.compiled.config;
+    let holders = BTreeSet::from_iter(selected.iter().map(|name| config.holder_of(name)));
+    let old_sites = list_sites(old, &holders, true);
+    let new_sites = list_sites(new, &holders, false);
+
+    let search = Search::new(&[config], new.compiled.routes.len());
+    let old_ways = old_sites.iter().flat_map(|site| &site.ways);
+    let comparison = Comparison {
+        selected,
+        old_ways: old_ways.map(|way| way.key.as_str()).collect(),
+        search: &search,
+    };
+
+    // The leader does this for each release, so it indexes only the files of the selected sites.
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for site in new_sites.iter().filter(|site| comparison.may_open(site)) {
+        for location in site.locations() {
+            groups.entry(location.identity()).or_default();
+        }
+    }
+    for site in old_sites.iter().chain(&new_sites) {
+        for location in site.locations() {
+            if let Some(group) = groups.get_mut(&location.identity()) {
+                group.push(location);
+            }
+        }
+    }
+
+    let mut found = BTreeMap::new();
+    for group in groups.into_values() {
+        for loss in comparison.find_losses(group) {
+            let key = [loss.from.clone(), loss.to.clone()];
+            found.entry(key).or_insert(loss);
+        }
+    }
+    let mut found = Vec::from_iter(found.into_values());
+    found.extend(search.unfinished().iter().map(losses::unfinished));
+    found
+}
+
+fn list_sites<'p>(
+    view: &'p View<'p>,
+    holders: &BTreeSet<Holder>,
+    is_old: bool,
+) -> Vec<ServedSite<'p>> {
+    let config = &view.compiled.config;
+    let routes = way::routes_by_site(view.compiled);
+    let mut sites = Vec::new();
+    for &name in routes.keys() {
+        if holders.contains(&config.holder_of(name))
+            && let Some(compiled) = view.compiled.read_site(name)
+        {
+            sites.push(ServedSite {
+                name,
+                digest: config.sites.get(name).and_then(|entry| entry.spec.digest),
+                compiled,
+                ways: way::list_ways(view, &routes, name),
+                is_old,
+            });
+        }
+    }
+    sites
+}
+
+/// False if the equal files are all in one site, and no release has moved them.
+fn has_copies(group: &[Location<'_, '_>]) -> bool {
+    let Some(Location { site, file }) = group.first() else {
+        return false;
+    };
+    let is_one_site = group.iter().all(|other| other.site.name == site.name);
+    let is_one_release = group.iter().all(|other| other.site.digest == site.digest);
+    let is_one_path = group.iter().all(|other| other.file.path == file.path);
+    !(is_one_site && (is_one_release || is_one_path))
+}
+
+impl<'p> ServedSite<'p> {
+    /// Returns the files that are not empty.
+    fn locations(&self) -> impl Iterator<Item = Location<'_, 'p>> {
+        let files = self.compiled.files().filter(|file| file.listed.bytes > 0);
+        files.map(move |file| Location { site: self, file })
+    }
+}
+
+impl<'s> Location<'s, '_> {
+    fn identity(self) -> Identity<'s> {
+        let (_, extension) = self.file.path.rsplit_once('.').unwrap_or_default();
+        let mut known = DOCUMENT_EXTENSIONS.iter();
+        let is_document = known.any(|known| known.eq_ignore_ascii_case(extension));
+        Identity {
+            contents: self.file.listed.digest(),
+            site: if is_document { None } else { self.site.digest },
+            holder: &self.site.compiled.holder,
+        }
+    }
+
+    /// True if `copy` is in another site, or if a release has given it another path. The sites of
+    /// one owner often share their page for 404.
+    fn may_be_source_of(self, copy: Location<'_, '_>) -> bool {
+        let is_moved = self.site.digest != copy.site.digest && self.file.path != copy.file.path;
+        (self.site.name != copy.site.name || is_moved) && &*self.file.path != NOT_FOUND_PAGE
+    }
+}
+
+impl Comparison<'_> {
+    fn may_open(&self, site: &ServedSite<'_>) -> bool {
+        !site.is_old && self.selected.contains(site.name)
+    }
+
+    /// Compares the requests for a group of equal files.
+    fn find_losses(&self, group: Vec<Location<'_, '_>>) -> Vec<Unprotected> {
+        if !has_copies(&group) {
+            return Vec::new();
+        }
+
+        let downloads = self.list_downloads(group);
+        let new_count = downloads.partition_point(|download| !download.location.site.is_old);
+        let (new, old) = downloads.split_at(new_count);
+        let mut losses = Vec::new();
+        for open in new {
+            // Contents that were public already lose nothing.
+            if !self.may_open(open.location.site) || !self.avoids_all(open, old) {
+                continue;
+            }
+            if !self.search.spend(open.visit.matched.route, downloads.len()) {
+                continue;
+            }
+            let by_site = downloads.chunk_by(|a, b| std::ptr::eq(a.location.site, b.location.site));
+            losses.extend(by_site.filter_map(|sources| self.find_loss(sources, open)));
+        }
+        losses
+    }
+
+    /// Returns one request for each site and route that serve these files. The requests are sorted
+    /// by site, and the sites of the new config come first.
+    fn list_downloads<'s, 'p>(&self, mut group: Vec<Location<'s, 'p>>) -> Vec<Download<'s, 'p>> {
+        group.sort_by_key(|&Location { site, file }| (site.is_old, site.name, &file.path));
+        let mut seen = BTreeSet::new();
+        let mut downloads = Vec::new();
+        for location in group {
+            let Location { site, file } = location;
+            for way in &site.ways {
+                if !self.search.spend(way.route(), STEPS_PER_VISIT) {
+                    continue;
+                }
+                for visit in way.downloads(&site.compiled, file) {
+                    if seen.insert((site.is_old, visit.outcome(), site.name)) {
+                        downloads.push(Download { location, visit });
+                    }
+                }
+            }
+        }
+        downloads
+    }
+
+    /// Returns the protection that one site gives to all its `sources`, and that `open` lacks.
+    fn find_loss(
+        &self,
+        sources: &[Download<'_, '_>],
+        open: &Download<'_, '_>,
+    ) -> Option<Unprotected> {
+        let source = sources.iter().find(|source| {
+            !source.visit.is_substitute && source.location.may_be_source_of(open.location)
+        })?;
+        if !self.avoids_all(open, sources) || self.is_promotion(source.location.site, &open.visit) {
+            return None;
+        }
+
+        let loss = source.visit.loss(&open.visit)?;
+        let message = format!(
+            "route {} serves /{} of site {}, which is a copy of /{} of site {}, so {}",
+            loss.to,
+            open.location.file.path,
+            open.location.site.name,
+            source.location.file.path,
+            source.location.site.name,
+            source.visit.describe_bypass(&open.visit)
+        );
+        let advice = format!(
+            "protect the copy on route {} too, or leave it out of the site",
+            loss.to
+        );
+        Some(loss.explained(LossCause::Bypass, message, &advice))
+    }
+
+    /// True if each of the `guarded` requests has a protection that `open` lacks.
+    fn avoids_all(&self, open: &Download<'_, '_>, guarded: &[Download<'_, '_>]) -> bool {
+        guarded.iter().all(|download| {
+            self.search.spend(open.visit.matched.route, 1)
+                && download.visit.loss(&open.visit).is_some()
+        })
+    }
+
+    /// True if `open` takes a way that exists already, and has other protections than the home page
+    /// of `source`. Each release from staging to production looks like that.
+    fn is_promotion(&self, source: &ServedSite<'_>, open: &Visit<'_, '_>) -> bool {
+        let home = ["/".to_owned()];
+        let mut visits = source.ways.iter().flat_map(|way| way.visits(&home));
+        self.old_ways.contains(open.way_key())
+            && visits.all(|home| home.loss(open).is_some() || open.loss(&home).is_some())
+    }
+}
