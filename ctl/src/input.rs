@@ -12,9 +12,7 @@ use std::{
 use base::secret::{BYTES_MAX, Form, clean, read_file};
 use model::Name;
 use model_files::Error;
-pub(crate) use model_files::{
-    Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
-};
+pub(crate) use model_files::{Source, ValueOptions, document, folder, is_stdin_read, parse_text};
 
 use crate::{error::CommandError, text::sanitize};
 

@@ -325,6 +325,7 @@ export type FileChanges = {
   changed: number;
   deleted: number;
   examples: Array<string>;
+  kept_assets?: KeptAssets;
 };
 
 export type FormerNode = {
@@ -415,6 +416,11 @@ export type JoinResult = {
   node_id: NodeId;
   restarts: boolean;
   was_member: boolean;
+};
+
+export type KeptAssets = {
+  count: number;
+  keep: string;
 };
 
 export type Key = {
@@ -848,6 +854,7 @@ export type RequestChanges = {
 export type Reroute = {
   examples: Array<string>;
   from: string | null;
+  is_upper_bound?: boolean;
   samples: number;
   share: number;
   to: string | null;
