@@ -18,6 +18,7 @@ mod uploads;
 
 use std::time::Duration;
 
+pub(crate) use self::earlier::SiteChange;
 pub use self::{
     chunk::{CHUNK_BYTES, Chunk, Digest, ReadChunks, ReadError},
     contents::{Contents, EarlierVersion, Holder, Texts},

@@ -6,7 +6,9 @@ use base::clock::Timestamp;
 
 use crate::{
     Config, Kind, Name, Op, PolicyFiles, Revision,
-    files::{Contents, Digest, FILES_MAX, Holder, ReadError, RecordKey, Texts, is_packed},
+    files::{
+        Contents, Digest, FILES_MAX, Holder, ReadError, RecordKey, SiteChange, Texts, is_packed,
+    },
 };
 
 impl Config {
@@ -56,6 +58,16 @@ impl Config {
             }
         }
         total
+    }
+
+    /// Gives a site the earlier versions back that `revision` has withdrawn. This is for a copy of
+    /// the config that has the site from before that revision.
+    pub fn restore_earlier_versions(&mut self, name: &Name, revision: Revision) {
+        let holder = self.holder_of(name);
+        if let Some(site) = self.sites.get(name) {
+            self.contents
+                .restore_earlier(&holder, name, &site.spec, revision);
+        }
     }
 
     /// True if an operation names a version that its owner does not have.
@@ -128,8 +140,18 @@ impl Contents {
                 self.mark_used(before.holder_of(name), digest, at, &mut touched);
             }
             if kind == Kind::Site {
-                self.follow_site(name, [before, after], undone, at, &mut touched);
-                holders.insert(before.holder_of(name));
+                let [old, new] = [before, after].map(|config| Some(&*config.sites.get(name)?.spec));
+                // The site's team can be created or deleted with it.
+                let holder = if new.is_some() { after } else { before }.holder_of(name);
+                let change = SiteChange {
+                    holder: &holder,
+                    name,
+                    old,
+                    new,
+                    revision: after.revision,
+                };
+                self.follow_site(&change, undone, at, &mut touched);
+                holders.insert(holder);
             }
         }
 

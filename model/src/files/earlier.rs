@@ -8,12 +8,21 @@ use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 use base::clock::{Timestamp, millis};
 
 use super::{Contents, Digest, EarlierVersion, Holder, RecordKey, Site, contents::Withdrawn};
-use crate::{Config, Name, Revision};
+use crate::{Name, Revision};
 
 /// The maximum number of earlier versions whose assets a site serves.
 const EARLIER_MAX: usize = 500;
 /// The maximum number of an owner's withdrawn versions that a revert can restore.
 const WITHDRAWN_MAX: usize = 5_000;
+
+/// What one revision does to a site.
+pub(crate) struct SiteChange<'c> {
+    pub(crate) holder: &'c Holder,
+    pub(crate) name: &'c Name,
+    pub(crate) old: Option<&'c Site>,
+    pub(crate) new: Option<&'c Site>,
+    pub(crate) revision: Revision,
+}
 
 impl EarlierVersion {
     /// Returns this version with the expiry that follows from the site's `keep`.
@@ -30,30 +39,28 @@ impl Contents {
     /// the `undone` revisions have withdrawn, and applies the site's `keep`.
     pub(crate) fn follow_site(
         &mut self,
-        name: &Name,
-        [before, after]: [&Config; 2],
+        change: &SiteChange<'_>,
         undone: &Range<Revision>,
         at: Timestamp,
         touched: &mut Vec<RecordKey>,
     ) {
+        let SiteChange { holder, name, .. } = *change;
         let now_ms = at.as_millis();
         let mut served = self.take_earlier(name, touched);
         // A longer `keep` brings no expired version back.
         served.retain(|_, version| version.until_ms > now_ms);
 
-        if let Some(site) = after.sites.get(name) {
-            let site = &*site.spec;
-            let holder = after.holder_of(name);
+        if let Some(site) = change.new {
             let mut versions = served.clone();
-            versions.extend(self.withdrawn_by(&holder, name, undone));
-            if let Some(old) = before.sites.get(name)
-                && let (Some(digest), Some(assets)) = (old.spec.digest, &old.spec.assets)
+            versions.extend(self.withdrawn_by(holder, name, undone));
+            if let Some(old) = change.old
+                && let (Some(digest), Some(assets)) = (old.digest, &old.assets)
             {
                 let version = EarlierVersion {
                     assets: assets.clone(),
                     until_ms: now_ms,
                     replaced_at_ms: now_ms,
-                    replaced_by: after.revision,
+                    replaced_by: change.revision,
                 };
                 versions.insert(digest, version);
             }
@@ -63,18 +70,17 @@ impl Contents {
                 versions.remove(&current);
                 let key = (holder.clone(), name.clone(), current);
                 if self.withdrawn.remove(&key).is_some() {
-                    touched.push(RecordKey::Withdrawn(holder, name.clone(), current));
+                    touched.push(RecordKey::Withdrawn(holder.clone(), name.clone(), current));
                 }
             }
             self.keep_newest(name, site, versions, at, touched);
         }
 
-        let holder = before.holder_of(name);
         for (digest, version) in served {
             let kept = self.earlier.get(&(name.clone(), digest));
             if kept.is_none_or(|kept| kept.until_ms < version.until_ms) {
                 let key = (holder.clone(), name.clone(), digest);
-                self.withdraw(key, version, after.revision);
+                self.withdraw(key, version, change.revision);
                 touched.push(RecordKey::Withdrawn(holder.clone(), name.clone(), digest));
             }
         }
@@ -166,22 +172,18 @@ impl Contents {
             }
         }
     }
-}
 
-impl Config {
-    /// Gives a site the earlier versions back that `revision` has withdrawn. This is for a copy of
-    /// the config that has the site from before that revision.
-    pub fn restore_earlier_versions(&mut self, name: &Name, revision: Revision) {
-        let Some(site) = self.sites.get(name) else {
-            return;
-        };
-        let holder = self.holder_of(name);
-        let undone = revision..revision.next();
-        for (digest, version) in self.contents.withdrawn_by(&holder, name, &undone) {
-            let version = version.kept_by(&site.spec);
-            self.contents
-                .earlier
-                .insert((name.clone(), digest), version);
+    /// Gives a site the earlier versions back that `revision` has withdrawn.
+    pub(crate) fn restore_earlier(
+        &mut self,
+        holder: &Holder,
+        name: &Name,
+        site: &Site,
+        revision: Revision,
+    ) {
+        for (digest, version) in self.withdrawn_by(holder, name, &(revision..revision.next())) {
+            let key = (name.clone(), digest);
+            self.earlier.insert(key, version.kept_by(site));
         }
     }
 }

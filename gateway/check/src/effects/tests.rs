@@ -163,8 +163,8 @@ fn a_plan_counts_the_moves_that_depend_on_a_value_that_samples_lack() {
     let split = [("low", "gold-[a-m].*"), ("high", "gold-[n-y].*")];
     let all_three = ["gold none?", "gold high?", "gold low?"];
     assert_eq!(plan(&split, Some("gold")), all_three);
-    let with_new_route = [before[0], ("first", "gold-x+")];
-    assert_eq!(plan(&with_new_route, Some("gold")), ["gold first?"]);
+    let with_new_route = [before[0], ("silver", "silver-.+")];
+    assert_eq!(plan(&with_new_route, None), ["none silver?"]);
 
     let widened = [("gold", "gold-.+"), OTHER];
     assert_eq!(plan(&widened, Some("gold")), [""; 0]);
