@@ -60,6 +60,25 @@ impl Config {
         total
     }
 
+    /// Takes the result of `before.with_ops(ops)`, and adds the effects that a commit at the time
+    /// `at` has on the contents: see [`Contents::follow`]. Only then do the sites have all assets
+    /// that they will serve, so the gate must judge this config.
+    #[must_use]
+    pub fn into_committed(
+        mut self,
+        before: &Self,
+        ops: &[Op],
+        undone: &Range<Revision>,
+        at: Timestamp,
+    ) -> Self {
+        if self.revision != before.revision {
+            let mut contents = self.contents.clone();
+            contents.follow(ops, [before, &self], undone, at);
+            self.contents = contents;
+        }
+        self
+    }
+
     /// Gives a site the earlier versions back that `revision` has withdrawn. This is for a copy of
     /// the config that has the site from before that revision.
     pub fn restore_earlier_versions(&mut self, name: &Name, revision: Revision) {

@@ -36,7 +36,7 @@ const ROUNDS_MAX: usize = 10;
 pub struct Write<'w> {
     /// The config without the change.
     pub before: &'w Config,
-    /// The config with the change.
+    /// The config with the change: see [`Config::into_committed`].
     pub after: &'w Config,
     /// The operations of the change.
     pub ops: &'w [Op],

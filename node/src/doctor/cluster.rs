@@ -133,8 +133,9 @@ async fn complete_reverts(
         let Ok(ops) = past.revert(revision) else {
             continue;
         };
+        let undone = revision..revision.next();
         let losses = node
-            .preview_gate(visibility, &past.config, &ops, Intent::default())
+            .preview_gate(visibility, &past.config, &ops, undone, Intent::default())
             .await;
         let Some(flag) = losses.and_then(|losses| gate::flag(&losses.unprotect)) else {
             continue;

@@ -13,12 +13,11 @@ use model::{
     rollout::Guard,
 };
 
-use crate::{Error, state::types::Command};
+use crate::{Error, runtime::now, state::types::Command};
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {
-    /// Checks a change. Returns the result of [`Config::with_ops`], against which the leader checks
-    /// the next change.
+    /// Checks a change. Returns the result of [`Config::with_ops`].
     ///
     /// # Errors
     /// All violations of the rules that `change` would cause in `config`.
@@ -234,7 +233,8 @@ impl Edit {
             .map_err(Error::Unprotected)
     }
 
-    /// Checks the edit as `change`. See [`Admission::check`].
+    /// Checks the edit as `change`: see [`Admission::check`]. Returns the config as it will be
+    /// committed, for the gate and for the check of the next edit.
     pub(crate) fn check(
         &self,
         admission: &dyn Admission,
@@ -244,15 +244,16 @@ impl Edit {
         // This restores the objects that were served before, even if the checks have become
         // stricter since they were stored. No edit in the meantime can have made the revert
         // invalid.
-        if self.reverts_unconfirmed.is_some() || self.is_migration(config) {
-            return Ok(config.with_ops(&change.ops));
-        }
-
-        match self.guard.as_ref().and_then(|guard| guard.first_node) {
-            Some(_) => admission.recheck(config, change),
-            None if self.is_undo() => admission.check_undo(config, change),
-            None => admission.check(config, change),
-        }
+        let after = if self.reverts_unconfirmed.is_some() || self.is_migration(config) {
+            config.with_ops(&change.ops)
+        } else {
+            match self.guard.as_ref().and_then(|guard| guard.first_node) {
+                Some(_) => admission.recheck(config, change)?,
+                None if self.is_undo() => admission.check_undo(config, change)?,
+                None => admission.check(config, change)?,
+            }
+        };
+        Ok(after.into_committed(config, &change.ops, &self.undone_for_sites(), now()))
     }
 }
 

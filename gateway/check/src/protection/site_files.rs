@@ -9,10 +9,7 @@ mod way;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_routes::{
-    CompiledConfig,
-    site::{CompiledSite, SiteFile},
-};
+use gateway_routes::{CompiledConfig, site::CompiledSite};
 use model::{
     Kind, Name,
     api::{LossCause, Unprotected},
@@ -59,21 +56,11 @@ pub(super) fn find<'p>(
         let mut further: Vec<&Way<'_>> = old_ways.iter().collect();
         further.retain(|former| ways.iter().all(|way| way.key != former.key));
 
-        // The config of a change does not list the assets that its own release replaces.
-        let old_site = old.and_then(|old| old.compiled.read_site(name));
-        let mut kept = Vec::new();
-        if let Some(old_site) = &old_site
-            && let Some(entry) = compiled.config.sites.get(name)
-            && !entry.spec.keep().is_zero()
-        {
-            kept.extend(old_site.files().filter(|file| file.is_asset));
-        }
-
-        let mut gaps = find_gaps(&site, &kept, &ways, &further, &old_ways, &search);
+        let mut gaps = find_gaps(&site, &ways, &further, &old_ways, &search);
         if !gaps.is_empty()
-            && let Some(old_site) = &old_site
+            && let Some(old_site) = old.and_then(|old| old.compiled.read_site(name))
         {
-            let known = find_gaps(old_site, &[], &old_ways, &[], &[], &search);
+            let known = find_gaps(&old_site, &old_ways, &[], &[], &search);
             gaps.retain(|key, _| !known.contains_key(key));
         }
         for gap in gaps.into_values() {
@@ -108,11 +95,9 @@ fn selected_sites<'p>(
     names.collect()
 }
 
-/// Compares the requests for each file, and for the `kept` assets of the previous release. The
-/// `further` ways only count as protected ones.
+/// Compares the requests for each file. The `further` ways only count as protected ones.
 fn find_gaps<'p>(
     site: &CompiledSite,
-    kept: &[&SiteFile],
     ways: &[Way<'p>],
     further: &[&Way<'p>],
     old_ways: &[Way<'p>],
@@ -125,7 +110,7 @@ fn find_gaps<'p>(
     let substitutes: Vec<_> = ways.iter().flat_map(|way| way.substitutes(site)).collect();
     let way_count = ways.len() + further.len();
     let mut files = if way_count > 1 {
-        Vec::from_iter(site.files().chain(kept.iter().copied()))
+        Vec::from_iter(site.files())
     } else {
         Vec::from_iter(substitutes.iter().map(|(file, _)| *file))
     };

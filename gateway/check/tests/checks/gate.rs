@@ -9,6 +9,9 @@ mod regexes;
 mod senders;
 mod sites;
 
+use std::ops::Range;
+
+use base::clock::Timestamp;
 use gateway_check::{Write, gate};
 use gateway_routes::CompiledConfig;
 use model::{
@@ -64,7 +67,8 @@ fn config(more: &[Op]) -> Config {
 fn judge(before: &Config, ops: &[Op], sender: Owner<'_>, intent: &Intent) -> Result<(), Losses> {
     let installed = CompiledConfig::new(policies_standard::standard());
     let installed = installed.install(before).unwrap();
-    let after = &before.with_ops(ops);
+    let after = before.with_ops(ops);
+    let after = &after.into_committed(before, ops, &Range::default(), Timestamp::now());
     installed.install(after).unwrap();
     gate(
         &installed,

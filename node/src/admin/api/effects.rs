@@ -1,7 +1,8 @@
 //! Finds the effects of a change on the requests of all nodes, and the data plane's warnings.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
+use base::clock::Timestamp;
 use gateway_check::Effects;
 use gateway_proxy::{CompiledConfig, Gateway, MatchedNames, RecentRequest};
 use model::{
@@ -22,18 +23,21 @@ use crate::{
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the effects on requests if `ops` were applied to `config`. Fails while another node
-/// serves a change first, because only that node may compile the change.
+/// serves a change first, because only that node may compile the change. `undone` has the
+/// revisions that `ops` revert or roll back.
 pub(crate) async fn find(
     node: &Node,
     visibility: &Visibility,
     config: &Config,
     ops: &[Op],
+    undone: Range<Revision>,
 ) -> Result<Effects, ApiError> {
     let ops = routing_ops(ops);
     if ops.is_empty() {
         return Ok(Effects::default());
     }
     let after = config.with_ops(&ops);
+    let after = after.into_committed(config, &ops, &undone, Timestamp::now());
     let mut requests = Vec::new();
     let needs_requests = ops.iter().any(affects_requests);
     if needs_requests && let Some(cluster) = node.cluster.get() {
@@ -71,6 +75,7 @@ pub(super) async fn find_applied(
     visibility: &Visibility,
     before: Arc<Config>,
     ops: Vec<Op>,
+    undone: Range<Revision>,
     revision: Revision,
 ) -> Option<Effects> {
     let compiled = node.with_gateway(Gateway::compiled_config).ok()?;
@@ -85,7 +90,10 @@ pub(super) async fn find_applied(
         .map(|cluster| cluster.consensus.config().borrow().clone());
     let new = match committed {
         Some(config) if config.revision == revision && revision == before.revision.next() => config,
-        _ => Arc::new(before.with_ops(&ops)),
+        _ => {
+            let after = before.with_ops(&ops);
+            Arc::new(after.into_committed(&before, &ops, &undone, Timestamp::now()))
+        }
     };
 
     // Most writes remove no protection, and must not wait for the requests of other nodes.
@@ -101,7 +109,7 @@ pub(super) async fn find_applied(
         return Some(effects);
     }
     Some(
-        find(node, visibility, &before, &ops)
+        find(node, visibility, &before, &ops, undone)
             .await
             .unwrap_or(effects),
     )
@@ -113,12 +121,13 @@ pub(super) async fn add_confirmation(
     call: &Context,
     config: &Config,
     ops: &[Op],
+    undone: Range<Revision>,
     prunes_all: bool,
     planned: &mut WriteResult,
 ) {
     let intent = read_intent(call, prunes_all);
     let Some(losses) = node
-        .preview_gate(&call.caller.visibility, config, ops, intent)
+        .preview_gate(&call.caller.visibility, config, ops, undone, intent)
         .await
     else {
         return;

@@ -4,7 +4,7 @@
 //! With "one node first", only one node, the *first node*, serves the change during that time.
 //! A *move* is a shift of requests from one route to another that the change causes.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -400,9 +400,15 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<(Preview, Vec<String>), Ve
     }
 
     // Only the platform can guard a change.
-    let mut effects = effects::find(node, &model::Visibility::ALL, &config, &ops)
-        .await
-        .unwrap_or_default();
+    let mut effects = effects::find(
+        node,
+        &model::Visibility::ALL,
+        &config,
+        &ops,
+        Range::default(),
+    )
+    .await
+    .unwrap_or_default();
     effects.reroutes.truncate(MOVES_MAX);
     let preview = Preview {
         moves: Moves::new(&effects.reroutes).sets(),

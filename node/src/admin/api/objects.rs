@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod view_tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use gateway_proxy::Catalog;
 use model::{
@@ -479,7 +479,9 @@ pub(super) async fn preview(
     warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
 
-    let effects = effects::find(node, &call.caller.visibility, config, &change.ops).await?;
+    let ops = &change.ops;
+    let effects =
+        effects::find(node, &call.caller.visibility, config, ops, Range::default()).await?;
     warnings.extend(effects.warnings);
 
     let mut planned = WriteResult {
@@ -491,7 +493,16 @@ pub(super) async fn preview(
         unprotected: effects.unprotected,
         ..WriteResult::default()
     };
-    effects::add_confirmation(node, call, config, &change.ops, prunes_all, &mut planned).await;
+    effects::add_confirmation(
+        node,
+        call,
+        config,
+        ops,
+        Range::default(),
+        prunes_all,
+        &mut planned,
+    )
+    .await;
     reply::json(&planned)
 }
 

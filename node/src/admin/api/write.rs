@@ -343,6 +343,7 @@ pub(crate) async fn submit(
 ) -> Result<WriteResult, ApiError> {
     let before = node.cluster()?.consensus.config().borrow().clone();
     let routing_ops = warnings::routing_ops(&edit.ops);
+    let undone = edit.undoes.clone();
 
     // While a guarded change is served by one other node first, only that node may compile it.
     // Decide before the write, because the write may be the revert of that change.
@@ -360,6 +361,7 @@ pub(crate) async fn submit(
             &call.caller.visibility,
             before,
             routing_ops,
+            undone,
             result.revision,
         );
         let effects = Box::pin(finding).await.unwrap_or_default();

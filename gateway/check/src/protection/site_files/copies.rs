@@ -9,7 +9,10 @@ use std::{
     sync::Arc,
 };
 
-use gateway_routes::site::{CompiledSite, NOT_FOUND_PAGE, SiteFile};
+use gateway_routes::{
+    required::RequirementSet,
+    site::{CompiledSite, NOT_FOUND_PAGE, SiteFile},
+};
 use model::{
     Name,
     api::{LossCause, Unprotected},
@@ -34,6 +37,8 @@ struct ServedSite<'p> {
     digest: Option<Digest>,
     compiled: Arc<CompiledSite>,
     ways: Vec<Way<'p>>,
+    /// True if a fixed refusal on one of its hosts may protect some of its files.
+    has_refusals: bool,
     is_old: bool,
 }
 
@@ -59,6 +64,17 @@ struct Download<'s, 'p> {
     visit: Visit<'s, 'p>,
 }
 
+/// Everything about a download that decides whether it causes or suffers a loss.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Signature<'s> {
+    is_old: bool,
+    site: &'s Name,
+    outcome: (&'s str, &'s Name, RequirementSet, bool),
+    /// The index of the group's first download whose file has the same path.
+    path_index: Option<usize>,
+    is_not_found_page: bool,
+}
+
 /// Compares the requests for equal files.
 struct Comparison<'c> {
     /// The sites that the change may open.
@@ -75,35 +91,20 @@ pub(super) fn find<'p>(
 ) -> Vec<Unprotected> {
     let config = &new.compiled.config;
     let holders = BTreeSet::from_iter(selected.iter().map(|name| config.holder_of(name)));
-    let old_sites = list_sites(old, &holders, true);
-    let new_sites = list_sites(new, &holders, false);
+    let mut sites = list_sites(old, &holders, true);
+    sites.extend(list_sites(new, &holders, false));
 
     let search = Search::new(&[config], new.compiled.routes.len());
-    let old_ways = old_sites.iter().flat_map(|site| &site.ways);
-    let comparison = Comparison {
-        selected,
-        old_ways: old_ways.map(|way| way.key.as_str()).collect(),
-        search: &search,
-    };
-
-    // The leader does this for each release, so it indexes only the files of the selected sites.
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for site in new_sites.iter().filter(|site| comparison.may_open(site)) {
-        for location in site.locations() {
-            groups.entry(location.identity()).or_default();
-        }
-    }
-    for site in old_sites.iter().chain(&new_sites) {
-        for location in site.locations() {
-            if let Some(group) = groups.get_mut(&location.identity()) {
-                group.push(location);
-            }
-        }
-    }
-
+    let comparison = Comparison::new(&sites, selected, &search);
+    let mut compared = BTreeSet::new();
     let mut found = BTreeMap::new();
-    for group in groups.into_values() {
-        for loss in comparison.find_losses(group) {
+    for group in comparison.list_groups(&sites) {
+        let downloads = comparison.list_downloads(group);
+        // Most groups take the same routes as an earlier group.
+        if !compared.insert(list_signatures(&downloads)) {
+            continue;
+        }
+        for loss in comparison.find_losses(&downloads) {
             let key = [loss.from.clone(), loss.to.clone()];
             found.entry(key).or_insert(loss);
         }
@@ -120,16 +121,21 @@ fn list_sites<'p>(
 ) -> Vec<ServedSite<'p>> {
     let config = &view.compiled.config;
     let routes = way::routes_by_site(view.compiled);
+    let refusing_hosts = way::hosts_with_refusals(view.compiled);
     let mut sites = Vec::new();
     for &name in routes.keys() {
         if holders.contains(&config.holder_of(name))
             && let Some(compiled) = view.compiled.read_site(name)
         {
+            let ways = way::list_ways(view, &routes, name);
+            let mut hosts = refusing_hosts.iter();
+            let has_refusals = hosts.any(|host| ways.iter().any(|way| way.is_on_host(host)));
             sites.push(ServedSite {
                 name,
                 digest: config.sites.get(name).and_then(|entry| entry.spec.digest),
                 compiled,
-                ways: way::list_ways(view, &routes, name),
+                ways,
+                has_refusals,
                 is_old,
             });
         }
@@ -146,6 +152,22 @@ fn has_copies(group: &[Location<'_, '_>]) -> bool {
     let is_one_release = group.iter().all(|other| other.site.digest == site.digest);
     let is_one_path = group.iter().all(|other| other.file.path == file.path);
     !(is_one_site && (is_one_release || is_one_path))
+}
+
+fn list_signatures<'s>(downloads: &[Download<'s, '_>]) -> Vec<Signature<'s>> {
+    let mut signatures = Vec::new();
+    for Download { location, visit } in downloads {
+        let path = &*location.file.path;
+        let mut paths = downloads.iter().map(|other| &*other.location.file.path);
+        signatures.push(Signature {
+            is_old: location.site.is_old,
+            site: location.site.name,
+            outcome: visit.outcome(),
+            path_index: paths.position(|other| other == path),
+            is_not_found_page: path == NOT_FOUND_PAGE,
+        });
+    }
+    signatures
 }
 
 impl<'p> ServedSite<'p> {
@@ -176,18 +198,92 @@ impl<'s> Location<'s, '_> {
     }
 }
 
-impl Comparison<'_> {
+impl<'c> Comparison<'c> {
+    fn new(
+        sites: &'c [ServedSite<'_>],
+        selected: &'c BTreeSet<&'c Name>,
+        search: &'c Search<'c>,
+    ) -> Self {
+        let old_sites = sites.iter().filter(|site| site.is_old);
+        let old_ways = old_sites.flat_map(|site| &site.ways);
+        Self {
+            selected,
+            old_ways: old_ways.map(|way| way.key.as_str()).collect(),
+            search,
+        }
+    }
+
     fn may_open(&self, site: &ServedSite<'_>) -> bool {
         !site.is_old && self.selected.contains(site.name)
     }
 
-    /// Compares the requests for a group of equal files.
-    fn find_losses(&self, group: Vec<Location<'_, '_>>) -> Vec<Unprotected> {
-        if !has_copies(&group) {
+    /// Returns the groups of equal files in which a file may lose a protection.
+    fn list_groups<'s, 'p>(&self, sites: &'s [ServedSite<'p>]) -> Vec<Vec<Location<'s, 'p>>> {
+        let guarded = self.list_guarded_ways(sites);
+        if guarded.is_empty() {
             return Vec::new();
         }
 
-        let downloads = self.list_downloads(group);
+        // The leader does this for each release, so it indexes only the files of the selected sites.
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for site in sites.iter().filter(|site| self.may_open(site)) {
+            for location in site.locations() {
+                groups.entry(location.identity()).or_default();
+            }
+        }
+        for location in sites.iter().flat_map(ServedSite::locations) {
+            if let Some(group) = groups.get_mut(&location.identity()) {
+                group.push(location);
+            }
+        }
+
+        let mut groups = Vec::from_iter(groups.into_values());
+        groups.retain(|group| {
+            has_copies(group)
+                && group.iter().any(|&Location { site, file }| {
+                    let ways = guarded.get(&(site.is_old, site.name));
+                    ways.is_some_and(|ways| self.may_reach(ways, file))
+                })
+        });
+        groups
+    }
+
+    /// Returns the ways that may have a protection which a way of a selected site lacks. The keys
+    /// are `is_old` and the name of their site. Sites that are all protected alike have none.
+    fn list_guarded_ways<'s, 'p>(
+        &self,
+        sites: &'s [ServedSite<'p>],
+    ) -> BTreeMap<(bool, &'p Name), Vec<&'s Way<'p>>> {
+        let selected = sites.iter().filter(|site| self.may_open(site));
+        let mut open_ways = Vec::from_iter(selected.flat_map(|site| &site.ways));
+        let mut seen = BTreeSet::new();
+        open_ways.retain(|&way| seen.insert(way.minimum_protections()));
+
+        let mut guarded = BTreeMap::<_, Vec<_>>::new();
+        for site in sites {
+            for way in &site.ways {
+                let mut others = open_ways.iter();
+                if site.has_refusals || others.any(|open| way.may_protect_more_than(open)) {
+                    guarded
+                        .entry((site.is_old, site.name))
+                        .or_default()
+                        .push(way);
+                }
+            }
+        }
+        guarded
+    }
+
+    /// True if a request by one of these ways names the file.
+    fn may_reach(&self, ways: &[&Way<'_>], file: &SiteFile) -> bool {
+        let pages = way::pages_of(file);
+        ways.iter().any(|way| {
+            self.search.spend(way.route(), STEPS_PER_VISIT) && !way.visits(&pages).is_empty()
+        })
+    }
+
+    /// Compares the requests for a group of equal files.
+    fn find_losses(&self, downloads: &[Download<'_, '_>]) -> Vec<Unprotected> {
         let new_count = downloads.partition_point(|download| !download.location.site.is_old);
         let (new, old) = downloads.split_at(new_count);
         let mut losses = Vec::new();
@@ -236,7 +332,7 @@ impl Comparison<'_> {
         let source = sources.iter().find(|source| {
             !source.visit.is_substitute && source.location.may_be_source_of(open.location)
         })?;
-        if !self.avoids_all(open, sources) || self.is_promotion(source.location.site, &open.visit) {
+        if !self.avoids_all(open, sources) || self.is_promotion(source.location.site, open) {
             return None;
         }
 
@@ -265,12 +361,29 @@ impl Comparison<'_> {
         })
     }
 
-    /// True if `open` takes a way that exists already, and has other protections than the home page
-    /// of `source`. Each release from staging to production looks like that.
-    fn is_promotion(&self, source: &ServedSite<'_>, open: &Visit<'_, '_>) -> bool {
-        let home = ["/".to_owned()];
-        let mut visits = source.ways.iter().flat_map(|way| way.visits(&home));
-        self.old_ways.contains(open.way_key())
-            && visits.all(|home| home.loss(open).is_some() || open.loss(&home).is_some())
+    /// True if `open` takes an existing way of another site, and admits other clients than the home
+    /// page of `source`. Each release from staging to production looks like that. Without a home
+    /// page, all ways of `source` must restrict access.
+    fn is_promotion(&self, source: &ServedSite<'_>, open: &Download<'_, '_>) -> bool {
+        let copy = &open.visit;
+        if source.name == open.location.site.name || !self.old_ways.contains(copy.way_key()) {
+            return false;
+        }
+
+        let root = ["/".to_owned()];
+        let mut homes = Vec::from_iter(source.ways.iter().flat_map(|way| way.visits(&root)));
+        homes.retain(|home| home.matched.route.reaches_target());
+        if homes.is_empty() {
+            return source.ways.iter().all(|way| {
+                way.example()
+                    .is_some_and(|visit| visit.restricts_access_beyond(copy))
+            });
+        }
+        homes
+            .iter()
+            .all(|home| home.restricts_access_beyond(copy) || copy.restricts_access_beyond(home))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,9 @@
 //! Invents the requests that reach a file of a site.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use gateway_core::message::{matcher::Head, path};
 use gateway_routes::{
@@ -69,6 +72,19 @@ pub(super) fn list_ways<'p>(view: &'p View<'p>, routes: &Routes<'p>, site: &Name
     routes.flat_map(|route| Way::list(view, route)).collect()
 }
 
+/// Returns the hosts on which a fixed refusal may keep requests from particular files.
+pub(super) fn hosts_with_refusals(compiled: &CompiledConfig) -> BTreeSet<&str> {
+    let refusing = compiled.routes.values().filter(|route| {
+        (0..route.matches.len()).any(|index| refuses_files(Matched::new(route, index)))
+    });
+    refusing.flat_map(|route| route.hosts()).collect()
+}
+
+/// True for a fixed refusal. A fallback route for all other requests protects no particular file.
+fn refuses_files(matched: Matched<'_>) -> bool {
+    matched.route.fixed_error().is_some() && !matched.has_all_paths()
+}
+
 /// Returns the paths for which a site finds a file.
 pub(super) fn pages_of(file: &SiteFile) -> Vec<String> {
     let own = file.url_path();
@@ -122,6 +138,40 @@ impl<'p> Way<'p> {
         self.mapping.matched.route
     }
 
+    pub(super) fn is_on_host(&self, pattern: &str) -> bool {
+        HostPattern::new(pattern).contains(&self.host)
+    }
+
+    /// Returns the protections that all requests by this way have: the policies, and the host if it
+    /// has mTLS.
+    pub(super) fn minimum_protections(&self) -> (Vec<&'p Name>, Option<&str>) {
+        let has_mtls = self.view.requires_certificate(&self.host);
+        let policies = self.without_partial_requirements().policies();
+        (policies.collect(), has_mtls.then_some(self.host.as_str()))
+    }
+
+    /// False if each request by `open` has all protections of this way's route and host. This
+    /// routes no request.
+    pub(super) fn may_protect_more_than(&self, open: &Way<'_>) -> bool {
+        let most = self.view.routed(&self.host, self.mapping.matched);
+        let least = open
+            .view
+            .routed(&open.host, open.without_partial_requirements());
+        most.loss(least).is_some()
+    }
+
+    fn without_partial_requirements(&self) -> Matched<'p> {
+        Matched {
+            exempt: RequirementSet::MAX,
+            ..self.mapping.matched
+        }
+    }
+
+    /// Returns a request by this way for no particular file.
+    pub(super) fn example(&self) -> Option<Visit<'_, 'p>> {
+        self.visit(self.rare_path()?, true)
+    }
+
     /// Returns the requests by this way for any of these paths of the site.
     pub(super) fn visits<'w>(&'w self, pages: &[String]) -> Vec<Visit<'w, 'p>> {
         let mut paths = Vec::new();
@@ -143,13 +193,11 @@ impl<'p> Way<'p> {
         &'w self,
         site: &'w CompiledSite,
     ) -> Vec<(&'w SiteFile, Visit<'w, 'p>)> {
-        let Some(path) = self.rare_path() else {
+        let Some(visit) = self.example() else {
             return Vec::new();
         };
-        let page = self.mapping.page(&path).unwrap_or_else(|| path.clone());
-        let Some(visit) = self.visit(path, true) else {
-            return Vec::new();
-        };
+        let path = &visit.path;
+        let page = self.mapping.page(path).unwrap_or_else(|| path.clone());
 
         let html = HeaderValue::from_static("text/html");
         let navigation = HeaderMap::from_iter([(header::ACCEPT, html)]);
@@ -195,9 +243,7 @@ impl<'p> Way<'p> {
         let compiled = self.view.compiled;
         let matched = compiled.matched(&self.head(&path))?;
         let is_own = Arc::ptr_eq(matched.route, self.mapping.matched.route);
-        // A fallback route for all other requests protects no particular file.
-        let is_refused = matched.route.fixed_error().is_some() && !matched.has_all_paths();
-        (is_own || is_refused).then_some(Visit {
+        (is_own || refuses_files(matched)).then_some(Visit {
             way: self,
             matched,
             path,
@@ -290,6 +336,18 @@ impl<'w, 'p> Visit<'w, 'p> {
             return None;
         }
         Some(loss)
+    }
+
+    /// True if this request has mTLS or a policy that decides access, and `open` lacks that. Unlike
+    /// in [`Self::loss`], a refusal or a required WAF does not count.
+    pub(super) fn restricts_access_beyond(&self, open: &Visit<'_, '_>) -> bool {
+        let Way { view, host, .. } = self.way;
+        let decides_access = |policy: &Name| view.compiled.decides_access(policy);
+        let loss = self.routed().loss(open.routed());
+        loss.is_some_and(|loss| loss.policies.iter().any(decides_access))
+            || view
+                .lost_mtls(host, open.way.view, &open.way.host)
+                .is_some()
     }
 
     /// Says that `open` avoids the protection of this request.

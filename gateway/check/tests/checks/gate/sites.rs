@@ -1,10 +1,15 @@
 //! A second way to a protected file of a site is a loss.
 
-use model::{Config, Kind, Op, Owner, gate::Intent};
+use std::ops::Range;
+
+use base::clock::Timestamp;
+use gateway_check::{Write, gate};
+use gateway_routes::CompiledConfig;
+use model::{Config, Kind, Op, Owner, Revision, gate::Intent};
 use serde_json::{Value, json};
 use testkit::put;
 
-use super::{delete, flag, judge, policy, route_with};
+use super::{delete, flag, judge, limit, policy, route_with};
 
 const FILES: [(&str, &str); 3] = [
     ("index.html", "home"),
@@ -63,6 +68,24 @@ fn release(config: &mut Config, site: &str, files: &[(&str, &str)]) -> Op {
 /// Returns an open route to the site `copy`, on `b.example`.
 fn copy_route(name: &str, prefix: &str) -> Op {
     site_route(name, "b.example", prefix, json!({"site": "copy"}))
+}
+
+/// Returns the config after an operation that undoes these revisions.
+fn commit(before: &Config, op: &Op, undone: &Range<Revision>) -> Config {
+    let ops = std::slice::from_ref(op);
+    before
+        .with_ops(ops)
+        .into_committed(before, ops, undone, Timestamp::now())
+}
+
+/// Returns the flag for the release of a protected page of `shop` to the existing public site
+/// `copy`, after these operations.
+fn flag_for_copy(setup: &[Op]) -> String {
+    let (mut config, _) = shop(&FILES);
+    let first = release(&mut config, "copy", &[("index.html", "other")]);
+    let second = release(&mut config, "copy", &[("index.html", "secret")]);
+    let config = config.with_ops(&[first, copy_route("b", "/")]);
+    flag(&config.with_ops(setup), &[second])
 }
 
 fn refusal(before: &Config, ops: &[Op]) -> String {
@@ -181,6 +204,105 @@ fn only_the_first_release_from_staging_to_production_needs_a_confirmation() {
         let ops = [release(&mut config, "copy", &files), copy_route("b", "/")];
         assert_eq!(flag(&config, &ops), expected, "{version}");
         config = config.with_ops(&ops);
+    }
+}
+
+#[test]
+fn a_site_without_a_home_page_counts_as_staging_only_if_all_its_routes_are_protected() {
+    for (policies, expected) in [(json!([]), "keys"), (json!(["keys"]), "")] {
+        let docs = site_route("open", "a.example", "/docs", json!({"policies": policies}));
+        assert_eq!(flag_for_copy(&[docs]), expected, "{policies}");
+    }
+}
+
+#[test]
+fn a_required_policy_that_decides_no_access_does_not_make_a_copy_a_promotion() {
+    for host in ["a.example", "b.example"] {
+        let required = json!({"for": [host], "policies": ["limit"]});
+        let setup = [
+            policy("limit", limit(9)),
+            put(Kind::Requirement, "limited", &required),
+        ];
+        let names = flag_for_copy(&setup);
+        assert!(names.contains("keys"), "{host}: {names}");
+    }
+}
+
+#[test]
+fn a_release_must_not_move_a_protected_page_to_an_open_route_of_its_site() {
+    let docs = site_route("open", "a.example", "/docs", json!({}));
+    for protected in ["/admin", "/"] {
+        let (config, _) = shop(&FILES);
+        let admin = site_route(
+            "admin",
+            "a.example",
+            protected,
+            json!({"policies": ["keys"]}),
+        );
+        let mut config = config.with_ops(&[docs.clone(), admin]);
+        let ops = [release(
+            &mut config,
+            "shop",
+            &[("docs/admin/index.html", "secret")],
+        )];
+        assert_eq!(flag(&config, &ops), "keys", "{protected}");
+    }
+}
+
+#[test]
+fn a_copy_must_not_publish_a_page_that_only_a_refusal_or_a_requirement_protects() {
+    let refusing = json!({
+        "hosts": ["a.example"],
+        "match": [{"path": {"prefix": "/admin"}}],
+        "respond": {"status": 403},
+    });
+    assert_eq!(flag_for_copy(&[route_with("admin", refusing)]), "admin");
+
+    let required = json!({"for": ["a.example/admin"], "policies": ["keys"]});
+    let setup = [
+        delete(Kind::Route, "admin"),
+        put(Kind::Requirement, "staff", &required),
+    ];
+    assert_eq!(flag_for_copy(&setup), "keys");
+}
+
+#[test]
+fn an_undo_must_not_restore_protected_assets_to_an_open_host() {
+    let (mut config, _) = shop(&FILES[..1]);
+    let files = [FILES[0], ("admin/1.js", "secret")];
+    let mut version = |keep: &str, files: &[(&str, &str)]| {
+        let spec = json!({"assets": "/admin", "keep": keep});
+        put(
+            Kind::Site,
+            "shop",
+            &testkit::site(&mut config, "shop", spec, files),
+        )
+    };
+    let first = version("7d", &files);
+    let second = version("7d", &files[..1]);
+    let withdrawal = version("0s", &files[..1]);
+    for op in [&first, &second, &withdrawal] {
+        config = commit(&config, op, &Range::default());
+    }
+    let withdrawn = config.revision;
+
+    let open = [site_route("second", "b.example", "/", json!({}))];
+    assert_eq!(flag(&config, &open), "");
+    let before = config.with_ops(&open);
+    let ops = [second];
+    assert_eq!(flag(&before, &ops), "");
+
+    let empty = CompiledConfig::new(policies_standard::standard());
+    let installed = empty.install(&before).unwrap();
+    for last in [withdrawn, before.revision] {
+        let write = Write {
+            before: &before,
+            after: &commit(&before, &ops[0], &(withdrawn..last.next())),
+            ops: &ops,
+            sender: Owner::Platform,
+            intent: &Intent::default(),
+        };
+        assert_eq!(gate(&installed, write).unwrap_err().unprotect, ["keys"]);
     }
 }
 

@@ -196,6 +196,7 @@ async fn undo(
             steps::compare(View::new(node, &call.caller, &past.config), &differences);
         let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
         let reverts_unconfirmed = undo == Undo::Revert && unconfirmed == Some(revision);
+        let undone = undo.undone(revision, current);
         if dry_run {
             // The bounds of a team may have become narrower, and the preview must stay within them.
             let change = Change { base: current, ops };
@@ -207,9 +208,11 @@ async fn undo(
             warnings.extend(warnings::inherited_host_prefixes(&past.config, &ops));
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
-            let effects = effects::find(node, &call.caller.visibility, &past.config, &ops)
-                .await
-                .unwrap_or_default();
+            let config = &past.config;
+            let effects =
+                effects::find(node, &call.caller.visibility, config, &ops, undone.clone())
+                    .await
+                    .unwrap_or_default();
             warnings.extend(effects.warnings);
             let mut planned = WriteResult {
                 revision: current,
@@ -221,7 +224,7 @@ async fn undo(
                 ..WriteResult::default()
             };
             if !reverts_unconfirmed {
-                effects::add_confirmation(node, &call, &past.config, &ops, false, &mut planned)
+                effects::add_confirmation(node, &call, config, &ops, undone, false, &mut planned)
                     .await;
             }
             return reply::json(&planned);
@@ -232,7 +235,7 @@ async fn undo(
             base: Some(requested_base.unwrap_or(current)),
             keep: keep.clone(),
             reverts_unconfirmed: reverts_unconfirmed.then_some(revision),
-            undoes: undo.undone(revision, current),
+            undoes: undone,
             ..Edit::default()
         };
         match write::submit(node, &call, edit).await {

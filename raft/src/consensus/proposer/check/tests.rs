@@ -6,10 +6,11 @@ use std::{sync::Arc, time::Duration};
 
 use journal::DataDir;
 use model::{
-    Change, Op, Outcome, Violation,
+    Change, Op, Outcome, Owner, Violation,
     check::NeedsAdmin,
     cluster::{AdminToken, ClusterMember, Login},
     event::Action,
+    gate::{Intent, Losses},
     policy::NoPolicyTypes,
     rollout::Canaries,
 };
@@ -29,7 +30,8 @@ const RECORDED: &str = "<recorded>";
 const RETRY: &str = "<retry>";
 const UNCHECKED: &str = "<unchecked>";
 
-/// Refuses the object `invalid`, and panics for `bug`. The object `new` needs level 4.
+/// Refuses the object `invalid`, and panics for `bug`. The object `new` needs level 4. The gate
+/// refuses the upstream `open` beside earlier versions of the site `app`.
 struct ByName;
 
 fn has_object(change: &Change, object: &str) -> bool {
@@ -43,6 +45,24 @@ impl Admission for ByName {
             return Err(vec![Violation::new("", "does not compile")]);
         }
         Ok(config.with_ops(&change.ops))
+    }
+
+    fn gate(
+        &self,
+        _: &Config,
+        after: &Config,
+        _: &[Op],
+        _: Owner<'_>,
+        _: &Intent,
+    ) -> Result<(), Losses> {
+        let has_earlier = after.contents.earlier_of(&name("app")).next().is_some();
+        if !has_earlier || !after.upstreams.contains_key(&name("open")) {
+            return Ok(());
+        }
+        Err(Losses {
+            violations: vec![Violation::new("sites.app", "opens earlier assets")],
+            unprotect: vec!["keys".into()],
+        })
     }
 
     fn authorize_operator(

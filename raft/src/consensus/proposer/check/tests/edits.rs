@@ -510,6 +510,24 @@ async fn only_the_entry_of_a_site_names_the_revisions_that_it_undoes() {
 }
 
 #[tokio::test]
+async fn the_gate_sees_the_versions_that_an_edit_or_its_batch_restores_or_replaces() {
+    const OPENS: &str = "opens earlier assets";
+    let (mut leader, [first, second]) = with_two_releases();
+    leader.commit(vec![release(second, "0s").into()]);
+    let revert = Edit {
+        undoes: Revision(3)..Revision(4),
+        ..edit(release(second, "1h"))
+    };
+    for earlier in [revert.clone(), edit(release(first, "1h"))] {
+        leader.assert_batch([(earlier.into(), ADMITTED), (upstream("open").into(), OPENS)]);
+    }
+
+    leader.commit(vec![upstream("open").into()]);
+    leader.assert_alone(release(second, "1h"), ADMITTED);
+    leader.assert_alone(revert, OPENS);
+}
+
+#[tokio::test]
 async fn an_open_change_keeps_the_versions_that_it_withdraws_for_its_revert() {
     let (mut leader, [first, second]) = with_two_releases();
     leader.commit(vec![tentative(edit(release(second, "0s"))).into()]);
