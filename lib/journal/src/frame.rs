@@ -4,7 +4,7 @@
 //! After the last frame of a segment there are zeros, written in advance to reserve space. A length
 //! of zero ends the segment.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, BufRead, ErrorKind, Read};
 
 use crate::record::{self, BadRecord};
 
@@ -94,6 +94,28 @@ pub(crate) fn open(
     Ok(Some((payload, LENGTH_BYTES + length)))
 }
 
+/// Replaces `bytes` by the next frame of a segment, for [`open`]. After the last frame, `bytes` has
+/// only zeros exactly if the rest of the segment has only zeros.
+pub(crate) fn read_unverified(input: &mut impl BufRead, bytes: &mut Vec<u8>) -> io::Result<()> {
+    bytes.clear();
+    input.take(LENGTH_BYTES as u64).read_to_end(bytes)?;
+    let length = bytes.first_chunk().copied().map_or(0, u32::from_le_bytes);
+    if length != 0 {
+        input.take(length.into()).read_to_end(bytes)?;
+        return Ok(());
+    }
+
+    loop {
+        let rest = input.fill_buf()?;
+        if rest.is_empty() || !is_zero(rest) {
+            bytes.extend_from_slice(rest);
+            return Ok(());
+        }
+        let count = rest.len();
+        input.consume(count);
+    }
+}
+
 /// True if there are only zeros, so nothing was written here.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
@@ -126,6 +148,25 @@ mod tests {
         #[test]
         fn any_bytes_are_decoded_or_rejected(bytes: Vec<u8>) {
             let _ = open(1, 2, &bytes);
+        }
+    }
+
+    #[test]
+    fn a_segment_is_read_frame_by_frame_and_its_zeros_are_checked_but_not_kept() {
+        let frame = seal(1, 0, b"larger than the buffer").unwrap();
+        for last_byte in [0, 1] {
+            let segment = [&frame[..], &frame, &[0; 1_000], &[last_byte]].concat();
+            let mut input = io::BufReader::with_capacity(8, &segment[..]);
+            let mut bytes = Vec::new();
+            for _ in 0..2 {
+                read_unverified(&mut input, &mut bytes).unwrap();
+                assert_eq!(bytes, frame);
+            }
+
+            read_unverified(&mut input, &mut bytes).unwrap();
+            assert_eq!(open(1, 0, &bytes), Ok(None));
+            assert_eq!(is_zero(&bytes), last_byte == 0);
+            assert!(bytes.len() <= LENGTH_BYTES + 8);
         }
     }
 

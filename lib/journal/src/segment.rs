@@ -273,6 +273,11 @@ pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], 
         .ok()
         .and_then(|at| bytes.get(at..))
         .unwrap_or_default();
+    open_frame(segment, rest, at)
+}
+
+/// Like [`next_frame`], where `rest` begins at byte `at` of the segment.
+pub(crate) fn open_frame(segment: u64, rest: &[u8], at: u64) -> Result<(&[u8], Position), Stop> {
     match frame::open(segment, at, rest) {
         Ok(Some((payload, bytes))) => Ok((payload, Position { segment, at, bytes })),
         Ok(None) if frame::is_zero(rest) => Err(Stop::End),

@@ -1,13 +1,19 @@
 //! Reads an existing chain.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, io::BufReader, path::PathBuf, sync::Arc};
 
 use super::{Chain, Replay, Torn};
 use crate::{
     Error,
-    files::Files,
+    files::{Files, Sequential},
+    frame,
     segment::{self, HEAD, Head, Segment, Stop},
 };
+
+/// How much of a segment is read at once. A buffer for a whole segment would stay resident, because
+/// the allocator reuses its pages for memory that otherwise is never touched, such as sled's unused
+/// histograms.
+const READ_BYTES: usize = 64 << 10;
 
 impl Chain {
     /// Reads the chain in this directory, or starts an empty one. A new segment begins after
@@ -101,9 +107,12 @@ impl Chain {
         replay: &mut impl Replay,
         end: Option<u64>,
     ) -> Result<(), Error> {
-        let bytes = segment.read_all()?;
+        let mut input = BufReader::with_capacity(READ_BYTES, Sequential::new(segment.file.clone()));
+        let mut bytes = Vec::new();
         while end != Some(segment.end) {
-            let (payload, position) = match segment::next_frame(segment.number, &bytes, segment.end)
+            frame::read_unverified(&mut input, &mut bytes)
+                .map_err(|error| Error::io(&segment.path, &error))?;
+            let (payload, position) = match segment::open_frame(segment.number, &bytes, segment.end)
             {
                 Ok(frame) => frame,
                 Err(stop) => return self.handle_stop(segment, stop, end),
