@@ -104,15 +104,20 @@ impl Folder {
     }
 
     /// Returns the time in the name of a backup, or `None` if the file is not a backup of this
-    /// node.
-    fn parse_name(&self, name: &str) -> Option<Timestamp> {
-        let (time, _) = name
-            .strip_prefix(self.node_name.as_str())?
-            .strip_prefix('-')?
-            .split_once('-')?;
-        time.parse::<Timestamp>()
-            .ok()
-            .filter(|time| self.file_name(*time) == name)
+    /// node. The node may have had another name.
+    fn parse_time(&self, name: &str) -> Option<Timestamp> {
+        let start = name.strip_suffix(format!("-{}.age", self.owner).as_str())?;
+        let (_, time) = start.rsplit_once('-')?;
+        time.parse().ok()
+    }
+
+    /// Returns the time of this node's oldest backup, also among those with an earlier node name.
+    fn find_oldest(&self) -> io::Result<Option<Timestamp>> {
+        let mut times = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            times.extend(self.parse_time(&entry?.file_name().to_string_lossy()));
+        }
+        Ok(times.into_iter().min())
     }
 
     fn draft_prefix(&self) -> String {
@@ -125,8 +130,8 @@ impl Folder {
             .is_some_and(|random| random.len() == DRAFT_RANDOM_BYTES)
     }
 
-    /// Returns the times and names of this node's backups up to `now`, the oldest first. Also
-    /// deletes the drafts that a crash has left.
+    /// Returns the times and names of the backups with this node's current name up to `now`, the
+    /// oldest first. Also deletes the drafts that a crash has left.
     pub(super) fn scan(&self, now: Timestamp) -> anyhow::Result<Vec<(Timestamp, String)>> {
         let mut backups = Vec::new();
         for entry in fs::read_dir(&self.path).context("read the directory")? {
@@ -135,8 +140,9 @@ impl Folder {
             if self.is_draft(name) {
                 self.delete(name)?;
             }
-            if let Some(time) = self.parse_name(name)
+            if let Some(time) = self.parse_time(name)
                 && time <= now
+                && self.file_name(time) == name
             {
                 backups.push((time, name.to_owned()));
             }
@@ -160,7 +166,7 @@ impl Folder {
             }
         }
 
-        let Some((oldest, _)) = self.scan(now)?.into_iter().next() else {
+        let Some(oldest) = self.find_oldest().context("read the directory")? else {
             return Ok(());
         };
         let oldest = file_time(oldest) - FILE_TIME_PRECISION;
@@ -168,7 +174,7 @@ impl Folder {
     }
 
     /// Moves the files of the config out of a backup of this `time` if they are large, and writes
-    /// those chunks that the side folder lacks.
+    /// those chunks that are missing or damaged in the side folder.
     pub(super) fn share_files(
         &self,
         backup: &mut raft::Backup,
@@ -183,9 +189,9 @@ impl Folder {
             base::file::sync_parent(&folder)?;
         }
 
-        for (holder, digest) in chunks {
+        for ((holder, digest), bytes) in chunks {
             let path = side_folder::chunk_path(&folder, &holder, digest);
-            if side_folder::mark_needed(&path, file_time(time))? {
+            if side_folder::mark_needed(&path, bytes, file_time(time))? {
                 continue;
             }
             let chunk = backup.read_chunk(&holder, digest)?;
@@ -195,16 +201,14 @@ impl Folder {
             writer.write_all(chunk.data())?;
             writer.finish()?.set_modified(file_time(time))?;
             draft.file().sync_all()?;
+            remove_if_present(&path)?;
             draft.publish(&path)?;
         }
         Ok(())
     }
 
     fn delete(&self, name: &str) -> anyhow::Result<()> {
-        match fs::remove_file(self.path.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.with_context(|| format!("delete {name}")),
-        }
+        remove_if_present(&self.path.join(name)).with_context(|| format!("delete {name}"))
     }
 
     fn create_draft(&self) -> io::Result<Draft> {
@@ -246,6 +250,13 @@ impl Folder {
             .publish(&self.path.join(&name))
             .with_context(|| format!("create {name}"))?;
         Ok(name)
+    }
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
@@ -334,6 +345,32 @@ mod tests {
         assert_eq!(folder.scan(now).unwrap().pop().unwrap().0, now);
         folder.prune(now, 2).unwrap();
         assert_eq!(names(dir.path()), kept);
+    }
+
+    #[test]
+    fn a_renamed_node_keeps_the_chunks_of_its_earlier_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = folder(dir.path());
+        let renamed = Folder {
+            node_name: "edge-1".to_owned(),
+            ..old.clone()
+        };
+        let [earlier, now] = [1, 2].map(|day| Timestamp::from_second(day * DAY_S).unwrap());
+        for name in [old.file_name(earlier), renamed.file_name(now)] {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        let side = dir.path().join(side_folder::name(&old.owner, &[]));
+        fs::create_dir(&side).unwrap();
+        let chunk = File::create(side.join("a.chunk")).unwrap();
+        chunk.set_modified(file_time(earlier)).unwrap();
+        drop(chunk);
+
+        renamed.prune(now, 1).unwrap();
+        assert_eq!(names(&side), ["a.chunk"]);
+
+        old.delete(&old.file_name(earlier)).unwrap();
+        renamed.prune(now, 1).unwrap();
+        assert!(!side.exists());
     }
 
     #[test]

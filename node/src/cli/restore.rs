@@ -80,7 +80,7 @@ pub(crate) async fn run(
     if settings.is_none()
         && let Some(files) = source.files.take()
     {
-        files.read(&source.state, &key, |_, _| Ok(()))?;
+        files.check(&source.state, &key)?;
     }
     let is_verified = source.files.is_none();
     print_contents(

@@ -68,9 +68,9 @@ impl Backup {
         self.state_bytes + self.files.bytes()
     }
 
-    /// Leaves the chunks of the config's files out if they are large, and returns them. The caller
-    /// must put them into the folder with this name next to the backup.
-    pub fn move_files_aside(&mut self, folder: &str) -> Vec<(Holder, Digest)> {
+    /// Leaves the chunks of the config's files out if they are large, and returns them with their
+    /// sizes. The caller must put them into the folder with this name next to the backup.
+    pub fn move_files_aside(&mut self, folder: &str) -> Vec<((Holder, Digest), u64)> {
         self.files.move_aside(folder)
     }
 

@@ -108,17 +108,17 @@ impl FilesSection {
 
     /// Replaces the chunks by references to a side folder, and returns them. Few files stay, so
     /// that most backups need no second place.
-    pub(super) fn move_aside(&mut self, folder: &str) -> Vec<ChunkId> {
+    pub(super) fn move_aside(&mut self, folder: &str) -> Vec<(ChunkId, u64)> {
         if self.bytes() <= INLINE_BYTES_MAX {
             return Vec::new();
         }
         let mut aside = Vec::new();
         for (frame, _) in self.frames.drain(..) {
-            if let Frame::Chunk(id, _) = frame {
-                aside.push(id);
+            if let Frame::Chunk(id, bytes) = frame {
+                aside.push((id, bytes));
             }
         }
-        let references = aside.iter().cloned().map(Frame::Reference);
+        let references = aside.iter().map(|(id, _)| Frame::Reference(id.clone()));
         self.set_frames(
             [Frame::SideFolder(folder.to_owned())]
                 .into_iter()

@@ -27,33 +27,67 @@ impl BackupFiles {
         }
     }
 
-    /// Verifies each chunk, also those beside a scheduled backup, and passes it to `write`.
-    pub(super) fn read(
+    /// Verifies each chunk, also those beside a scheduled backup.
+    pub(super) fn check(self, state: &RestoreSource, key: &Key) -> anyhow::Result<()> {
+        let unreadable = self.read(state, key, |_, _| Ok(()))?;
+        ensure!(
+            unreadable.is_empty(),
+            "a restore would work, but would leave out the files of the config with these \
+             chunks:\n{}",
+            unreadable.join("\n")
+        );
+        Ok(())
+    }
+
+    /// Passes each valid chunk to `write`. Returns the errors of the chunks beside a scheduled
+    /// backup that are missing or damaged.
+    fn read(
         self,
         state: &RestoreSource,
         key: &Key,
         write: impl Fn(&Holder, &Chunk) -> Result<(), raft::Error>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<String>> {
         let Self { path, input } = self;
+        let mut unreadable = Vec::new();
+        let mut has_chunk = false;
         let read = state.read_files(&path, input, |holder, chunk| {
             let chunk = match chunk {
-                BackupChunk::Inline(chunk) => chunk,
+                BackupChunk::Inline(chunk) => Ok(chunk),
                 BackupChunk::Aside(folder, digest) => {
-                    read_aside(&path.with_file_name(folder), key, holder, digest)?
+                    read_aside(&find_side_folder(&path, folder)?, key, holder, digest)
                 }
             };
-            anyhow::Ok(write(holder, &chunk)?)
+            match chunk {
+                Ok(chunk) => {
+                    write(holder, &chunk)?;
+                    has_chunk = true;
+                }
+                Err(error) => unreadable.push(format!("{error:#}")),
+            }
+            anyhow::Ok(())
         });
-        read.map_err(|error| not_restored(format!("{error:#}")))
+        read.map_err(|error| not_restored(format!("{error:#}")))?;
+
+        // The cause is then no damage, but an empty copy, a missing key or missing permissions.
+        if !has_chunk && let Some(first) = unreadable.first() {
+            let reason = format!("no file in the folder beside the backup can be read: {first}");
+            return Err(not_restored(reason));
+        }
+        Ok(unreadable)
     }
 }
 
-fn read_aside(folder: &Path, key: &Key, holder: &Holder, digest: Digest) -> anyhow::Result<Chunk> {
+fn find_side_folder(backup: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let folder = backup.with_file_name(name);
     ensure!(
         folder.is_dir(),
         "the backup has its files in the folder {}, which is missing: copy it from backup_dir",
         folder.display()
     );
+    Ok(folder)
+}
+
+fn read_aside(folder: &Path, key: &Key, holder: &Holder, digest: Digest) -> anyhow::Result<Chunk> {
     let path = side_folder::chunk_path(folder, holder, digest);
     let mut data = Vec::new();
     let mut input = key.open(&path)?.take(CHUNK_BYTES as u64 + 1);
@@ -77,16 +111,20 @@ pub(super) fn restore(
         Some(files) => files.read(state, key, RestoreSource::chunk_writer(data)),
         None => copy_from_member(state, data),
     };
-    restored.inspect_err(|_| RestoreSource::discard_chunks(data))
-}
+    let unreadable = restored.inspect_err(|_| RestoreSource::discard_chunks(data))?;
 
-fn copy_from_member(state: &RestoreSource, data: &DataDir) -> anyhow::Result<()> {
     // A damaged file must not prevent the recovery of the cluster.
-    for error in state.copy_files(data).map_err(not_restored)? {
+    for error in unreadable {
         let _ = writeln!(
             io::stderr(),
             "A file of the config was not restored: {error}"
         );
     }
     Ok(())
+}
+
+/// Returns the errors of the chunks that can't be read.
+fn copy_from_member(state: &RestoreSource, data: &DataDir) -> anyhow::Result<Vec<String>> {
+    let unreadable = state.copy_files(data).map_err(not_restored)?;
+    Ok(unreadable.iter().map(ToString::to_string).collect())
 }

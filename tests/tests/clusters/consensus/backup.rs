@@ -431,6 +431,36 @@ fn scheduled_backups_share_large_files_in_a_folder_that_a_restore_needs() {
         !is_valid && text.contains("copy it from backup_dir"),
         "{text}"
     );
+
+    let is_of_video = |file: &PathBuf| {
+        file.parent() != Some(backups.as_path()) && fs::metadata(file).unwrap().len() > 512 << 10
+    };
+    let damaged = list_files(&backups).into_iter().find(is_of_video).unwrap();
+    let side_folder = damaged.parent().unwrap().file_name().unwrap();
+    fs::create_dir(dir.path().join(side_folder)).unwrap();
+    let (is_valid, text) = check(&cluster.nodes[0], &alone, &with_key);
+    assert!(
+        !is_valid && text.contains("no file in the folder"),
+        "{text}"
+    );
+
+    // One damaged file costs only its chunk, and the next backup writes it again.
+    let whole = fs::read(&damaged).unwrap();
+    fs::write(&damaged, &whole[..whole.len() - 1]).unwrap();
+    let (is_valid, text) = check(&cluster.nodes[0], &newest, &with_key);
+    assert!(
+        !is_valid && text.contains(damaged.to_str().unwrap()),
+        "{text}"
+    );
+    let partly = Cluster::restored_with(&newest, &with_key);
+    assert_eq!(chunk_names(&partly).len() + 1, chunk_names(&cluster).len());
+
+    cluster.nodes[0].start();
+    wait_for_two_backups(&cluster, &backups, "");
+    assert!(cluster.nodes[0].stop().success());
+    let newest = list_backups(&backups, "").pop().unwrap();
+    let (is_valid, text) = check(&cluster.nodes[0], &newest, &with_key);
+    assert!(is_valid, "{text}");
 }
 
 #[test]
