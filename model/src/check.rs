@@ -186,7 +186,6 @@ pub fn check_applied(
         }
     }
 
-    files::check_served_files(after, change, &mut violations);
     plaintext::check(before, after, change, catalog, &mut violations);
     check_relations(after, change, catalog, &mut violations);
     violations.list

@@ -33,11 +33,15 @@ pub use crate::kind::PACKED_BYTES_MAX;
 
 /// The maximum size of a file.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
-/// The maximum number of files in a version, and of the earlier assets that a site adds to them.
+/// The maximum number of files in a version.
 pub const FILES_MAX: usize = 50_000;
-/// The maximum number of files in all sites of an owner. Sites with equal files need no further room
-/// on the disk, but each has its list in memory.
-pub const SERVED_FILES_MAX: usize = 1_000_000;
+/// The maximum [memory](File::list_bytes) for the lists of all sites of an owner, which is enough
+/// for about a million usual files. Sites with equal files need no further room on the disk, but
+/// each has its own list.
+pub const SITE_LISTS_BYTES_MAX: usize = 256 << 20;
+/// The maximum [memory](File::list_bytes) for the earlier assets that a site adds to its list,
+/// which is enough for about 50,000 usual files.
+pub const EARLIER_LIST_BYTES_MAX: usize = 12 << 20;
 /// The maximum size of all files of a schema or a rule set, which are compiled in memory.
 pub const TEXTS_BYTES_MAX: usize = 16 << 20;
 /// How long a version stays after the config has stopped naming it.

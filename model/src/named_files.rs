@@ -7,7 +7,8 @@ use base::clock::Timestamp;
 use crate::{
     Config, Kind, Name, Op, PolicyFiles, Revision,
     files::{
-        Contents, Digest, FILES_MAX, Holder, ReadError, RecordKey, SiteChange, Texts, is_packed,
+        Contents, Digest, EARLIER_LIST_BYTES_MAX, Holder, ReadError, RecordKey, SiteChange, Texts,
+        is_packed,
     },
 };
 
@@ -46,15 +47,18 @@ impl Config {
             .collect()
     }
 
-    /// Returns how many files the sites of a holder can have in the memory of a node.
-    pub fn count_served_files(&self, holder: &Holder) -> usize {
-        let count = |digest| self.contents.count_files(holder, digest);
+    /// Returns the memory that the lists of a holder's sites can need on each node. Reads no list.
+    pub(crate) fn site_lists_bytes(&self, holder: &Holder) -> usize {
+        let list_bytes = |digest| self.contents.list_bytes(holder, digest);
         let mut total = 0;
         for (name, site) in &self.sites {
             if self.holder_of(name) == *holder {
-                let earlier = self.contents.earlier_of(name);
-                let earlier_files: usize = earlier.map(|(digest, _)| count(digest)).sum();
-                total += site.spec.digest.map_or(0, count) + earlier_files.min(FILES_MAX);
+                let current = site.spec.digest;
+                // A revert names an earlier version, which must not count twice.
+                let earlier = self.contents.earlier_of(name).map(|(digest, _)| digest);
+                let others = earlier.filter(|digest| Some(*digest) != current);
+                let earlier_bytes: usize = others.map(list_bytes).sum();
+                total += current.map_or(0, list_bytes) + earlier_bytes.min(EARLIER_LIST_BYTES_MAX);
             }
         }
         total

@@ -340,7 +340,7 @@ fn plan_finish(
     with_version.assume_version(holder, digest);
     Ok(ContentsChange::Finish {
         digest,
-        files: with_version.read_list(holder, digest)?.files().len(),
+        list_bytes: with_version.read_list(holder, digest)?.list_bytes(),
         generation: contents.generation(holder),
         evicted: room.evict_for(digest)?,
     })

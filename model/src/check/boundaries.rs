@@ -1,9 +1,10 @@
-//! Checks that each object stays within the bounds of its owner: which objects it names, and for a
-//! team also its kind, its requests and its targets (docs/design/config.md#owners).
+//! Checks that each object stays within the bounds of its owner: which objects it names, the memory
+//! of sites, and for a team also its kind, its requests and its targets
+//! (docs/design/config.md#owners).
 
 use std::collections::BTreeSet;
 
-use super::{Violations, references, team, text};
+use super::{Violations, files, references, team, text};
 use crate::{
     Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Route, Team, Upstream, Violation,
     policy::Reference,
@@ -77,6 +78,9 @@ pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) 
             _ => {}
         }
     }
+
+    // Later checks read the list of each written site.
+    files::check_site_lists(after, change, &mut violations);
     violations.list
 }
 

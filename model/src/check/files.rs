@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Violations;
 use crate::{
     Change, Config, Kind, Name, Op,
-    files::{Digest, FileList, PolicyFiles, SERVED_FILES_MAX, Site},
+    files::{Digest, FileList, PolicyFiles, SITE_LISTS_BYTES_MAX, Site},
     private_keys,
 };
 
@@ -151,18 +151,21 @@ fn check_assets(
     }
 }
 
-/// Limits the files in all sites of each owner whose sites a change writes.
-pub(super) fn check_served_files(after: &Config, change: &Change, violations: &mut Violations) {
+/// Limits the memory for the lists of files of each owner whose sites a change writes.
+pub(super) fn check_site_lists(after: &Config, change: &Change, violations: &mut Violations) {
     let mut checked = BTreeSet::new();
     for name in change.put_names(Kind::Site) {
         let holder = after.holder_of(name);
-        if checked.insert(holder.clone()) && after.count_served_files(&holder) > SERVED_FILES_MAX {
+        if checked.insert(holder.clone()) && after.site_lists_bytes(&holder) > SITE_LISTS_BYTES_MAX
+        {
             violations.set_object(Kind::Site, name);
             violations.add(
                 "",
                 format!(
-                    "does not fit: the sites of {holder} may have {SERVED_FILES_MAX} files in all, \
-                     with those of their earlier releases. Delete a site"
+                    "does not fit: the sites of {holder} may need {} MiB of memory to list their \
+                     files, with those of their earlier releases. That is about a million files \
+                     with short paths. Delete a site",
+                    SITE_LISTS_BYTES_MAX >> 20
                 ),
             );
         }

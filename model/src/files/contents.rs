@@ -45,8 +45,8 @@ impl fmt::Display for Holder {
 pub(super) struct Version {
     /// When it was uploaded or last named, in milliseconds since the Unix epoch.
     pub(super) used_at_ms: u64,
-    /// The number of its files.
-    pub(super) files: usize,
+    /// See [`FileList::list_bytes`].
+    pub(super) list_bytes: usize,
 }
 
 /// A version that a site had before a release.
@@ -136,14 +136,11 @@ impl Contents {
         let key = (holder.clone(), digest);
         self.versions.insert(key.clone(), Version::default());
         if let Ok(list) = self.read_list(holder, digest) {
-            let files = list.files().len();
-            self.versions.insert(
-                key,
-                Version {
-                    used_at_ms: 0,
-                    files,
-                },
-            );
+            let version = Version {
+                used_at_ms: 0,
+                list_bytes: list.list_bytes(),
+            };
+            self.versions.insert(key, version);
         }
     }
 
@@ -197,10 +194,10 @@ impl Contents {
         self.earlier.iter()
     }
 
-    /// Returns the number of files in a version, or 0 if the holder does not have it.
-    pub(crate) fn count_files(&self, holder: &Holder, digest: Digest) -> usize {
+    /// Returns [`FileList::list_bytes`] for a version, or 0 if the holder does not have it.
+    pub(crate) fn list_bytes(&self, holder: &Holder, digest: Digest) -> usize {
         let version = self.versions.get(&(holder.clone(), digest));
-        version.map_or(0, |version| version.files)
+        version.map_or(0, |version| version.list_bytes)
     }
 
     /// Reads a chunk. Blocks the thread.

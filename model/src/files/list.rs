@@ -22,6 +22,8 @@ const PART_END_EVERY: u32 = 16;
 const PART_BYTES: usize = CHUNK_BYTES / 2;
 /// The maximum number of parts in a list.
 const PARTS_MAX: usize = FILES_MAX / PART_FILES_MIN + 1;
+/// The approximate memory for a file of a compiled site, without its path and its digests.
+const ENTRY_BYTES: usize = 160;
 
 /// A file of a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +50,11 @@ impl File {
             [only] => only,
             _ => Digest::new(&Vec::from_iter(self.chunks.iter().flat_map(|part| part.0))),
         }
+    }
+
+    /// Returns the memory that a site needs to list this file under `path`.
+    pub fn list_bytes(&self, path: &str) -> usize {
+        ENTRY_BYTES + path.len() + size_of_val(&*self.chunks)
     }
 
     /// Returns the digest and the size of each chunk.
@@ -153,6 +160,12 @@ impl FileList {
     /// Returns the size of all files.
     pub fn bytes(&self) -> u64 {
         self.0.values().map(|file| file.bytes).sum()
+    }
+
+    /// Returns the memory that a site needs to list all files.
+    pub fn list_bytes(&self) -> usize {
+        let files = self.0.iter();
+        files.map(|(path, file)| file.list_bytes(path)).sum()
     }
 
     /// Splits the list into its chunks. Equal lists have equal chunks.

@@ -58,8 +58,8 @@ pub enum ContentsChange {
         digest: Digest,
         /// The generation for which the version is known to be whole.
         generation: u64,
-        /// The number of its files.
-        files: usize,
+        /// See [`FileList::list_bytes`](super::FileList::list_bytes).
+        list_bytes: usize,
         /// The versions that make room for it.
         evicted: Vec<Digest>,
     },
@@ -160,7 +160,7 @@ impl Contents {
             ContentsChange::Finish {
                 digest,
                 generation,
-                files,
+                list_bytes,
                 evicted,
             } => {
                 // The deletion of a team ends its uploads, and resets its generation.
@@ -179,7 +179,7 @@ impl Contents {
                 }
                 let version = Version {
                     used_at_ms: at.as_millis(),
-                    files: *files,
+                    list_bytes: *list_bytes,
                 };
                 self.versions.insert((holder.clone(), *digest), version);
                 touched.push(RecordKey::Version(holder.clone(), *digest));

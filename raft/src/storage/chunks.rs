@@ -453,7 +453,7 @@ mod tests {
             });
             self.apply(ContentsChange::Store { digest, chunks });
             self.apply(ContentsChange::Finish {
-                files: 1,
+                list_bytes: 1,
                 digest,
                 generation: self.state.config.contents.generation(&Holder(None)),
                 evicted: Vec::new(),

@@ -241,6 +241,19 @@ async fn earlier_assets_are_served_until_keep_ends() {
 }
 
 #[tokio::test]
+#[ignore = "encodes and reads a list of 11 MB: run `cargo xtask test`"]
+async fn earlier_assets_with_long_paths_reach_their_limit_sooner() {
+    let paths = Vec::from_iter((0..11_000).map(|number| format!("assets/{number:01000}")));
+    let mut first = Vec::from_iter(paths.iter().map(|path| (path.as_str(), "")));
+    first.extend(FILES);
+    let gateway = start(app(), &first, &[]);
+    release(&gateway, app(), &FILES).await;
+    for (path, status) in [(&paths[10_000], 200), (&paths[10_999], 404)] {
+        assert_eq!(get(&gateway, &format!("/{path}"), "").await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn text_is_compressed_by_the_site_and_not_again_by_a_policy() {
     let text = "let a = 1;\n".repeat(500);
     let more = [

@@ -4,19 +4,14 @@ mod explain;
 mod file;
 mod guards;
 
-use std::{
-    borrow::Cow,
-    cmp::Reverse,
-    collections::{HashMap, hash_map::Entry},
-    sync::Arc,
-};
+use std::{borrow::Cow, cmp::Reverse, collections::HashMap, sync::Arc};
 
 use ahash::RandomState;
 use base::{clock::Timestamp, media_type, weight};
 use http::{HeaderMap, header};
 use model::{
     Config, Name, Site, Violation,
-    files::{Digest, FILES_MAX, File, Holder, ReadError},
+    files::{Digest, EARLIER_LIST_BYTES_MAX, File, Holder, ReadError},
 };
 use percent_encoding::percent_decode_str;
 
@@ -112,7 +107,7 @@ impl CompiledSite {
         versions.retain(|(_, version)| version.until_ms > now_ms);
         versions.sort_by_key(|(_, version)| Reverse(version.replaced_at_ms));
 
-        let files_max = self.files.len() + FILES_MAX;
+        let mut added_bytes = 0;
         for (digest, version) in versions {
             let list = match config.contents.read_list(&self.holder, digest) {
                 Ok(list) => list,
@@ -124,7 +119,11 @@ impl CompiledSite {
             };
             let until = Timestamp::from_millis(version.until_ms);
             for (path, file) in list.below(&version.assets) {
-                if self.files.len() >= files_max {
+                if self.files.contains_key(path) {
+                    continue;
+                }
+                added_bytes += file.list_bytes(path);
+                if added_bytes > EARLIER_LIST_BYTES_MAX {
                     return;
                 }
                 self.add(path, file, true, Some(until));
@@ -139,12 +138,9 @@ impl CompiledSite {
         digests.any(|digest| config.contents.read_list(&self.holder, *digest).is_ok())
     }
 
-    /// Adds a file, unless the site has its path already.
     fn add(&mut self, path: &str, file: &File, is_asset: bool, until: Option<Timestamp>) {
-        if let Entry::Vacant(entry) = self.files.entry(path.into()) {
-            let path = entry.key().clone();
-            entry.insert(SiteFile::new(path, file.clone(), is_asset, until));
-        }
+        let file = SiteFile::new(path.into(), file.clone(), is_asset, until);
+        self.files.insert(file.path.clone(), file);
     }
 
     /// Returns all files in no particular order, also the expired assets of earlier versions.

@@ -67,19 +67,37 @@ fn an_object_needs_the_digest_of_files_that_its_owner_has() {
 }
 
 #[test]
-fn the_sites_of_an_owner_have_a_limit_of_files_although_they_share_them() {
-    let mut config = Config::default();
-    let paths = Vec::from_iter((0..1_000).map(|number| number.to_string()));
-    let files = Vec::from_iter(paths.iter().map(|path| (path.as_str(), "")));
-    let site = json!({"digest": assume(&mut config, &PLATFORM, &files)});
-    let others = (1..SERVED_FILES_MAX / files.len()).map(|number| format!("site-{number}"));
-    let config = config.with_ops(&Vec::from_iter(
-        others.map(|name| put(Kind::Site, &name, &site)),
-    ));
-    assert_accepted(&check(&config, Kind::Site, &site));
+fn the_limit_for_the_sites_of_an_owner_counts_each_copy_of_a_path_or_a_digest() {
+    let largest = File {
+        bytes: FILE_BYTES_MAX,
+        chunks: vec![Digest::MIN; 128].into(),
+    };
+    for (path_bytes, listed, sites_max) in [
+        (40, file(b"usual"), 1_157),
+        (PATH_BYTES_MAX, file(b"usual"), 220),
+        (40, largest, 62),
+    ] {
+        let mut list = FileList::default();
+        for number in 0..1_000 {
+            let path = format!("{number:0path_bytes$}");
+            list.insert(&path, listed.clone()).unwrap();
+        }
+        let encoded = list.encode();
+        let mut config = Config::default();
+        let contents = &mut config.contents;
+        contents.add_in_memory(&PLATFORM, encoded.chunks().cloned());
+        contents.assume_version(&PLATFORM, encoded.root.digest());
 
-    let full = config.with_ops(&[put(Kind::Site, "last", &site)]);
-    assert_refused(&check(&full, Kind::Site, &site), "may have 1000000 files");
+        let site = json!({"digest": encoded.root.digest()});
+        let others = (1..sites_max).map(|number| put(Kind::Site, &format!("site-{number}"), &site));
+        let config = config.with_ops(&Vec::from_iter(others));
+        assert_accepted(&check(&config, Kind::Site, &site));
+
+        // Only the list shows that the fallback is missing, and it is not read.
+        let full = config.with_ops(&[put(Kind::Site, "last", &site)]);
+        let site = json!({"digest": encoded.root.digest(), "fallback": "/missing"});
+        assert_refused(&check(&full, Kind::Site, &site), "may need 256 MiB");
+    }
 }
 
 #[test]

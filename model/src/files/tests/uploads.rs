@@ -62,7 +62,7 @@ impl Log {
 
     fn finish(&mut self, digest: Digest, evicted: &[Digest]) -> Result<(), Refusal> {
         self.apply(&ContentsChange::Finish {
-            files: 1,
+            list_bytes: 1,
             digest,
             generation: self.contents.generation(&PLATFORM),
             evicted: evicted.to_vec(),
@@ -145,7 +145,7 @@ fn an_upload_cannot_finish_after_chunks_were_dropped() {
     let mut log = Log::default();
     log.begin(digest(1), 0).unwrap();
     let finish = ContentsChange::Finish {
-        files: 1,
+        list_bytes: 1,
         digest: digest(1),
         generation: log.contents.generation(&PLATFORM),
         evicted: Vec::new(),

@@ -130,7 +130,7 @@ async fn a_freeze_refuses_each_step_of_an_upload_except_its_end() {
     let finish = ContentsChange::Finish {
         digest,
         generation: 0,
-        files: 1,
+        list_bytes: 1,
         evicted: Vec::new(),
     };
     let abort = ContentsChange::Drop {
