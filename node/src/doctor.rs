@@ -14,6 +14,7 @@ mod certificates;
 mod clocks;
 mod cluster;
 mod config;
+mod damaged_files;
 mod dependents;
 mod disk;
 mod earlier;
@@ -111,13 +112,14 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 25] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 26] = [
     members::check,
     members::check_voters,
     members::check_crash,
     config::check,
     config::check_served_files,
     stored::check,
+    damaged_files::check,
     floating_ips::check,
     floating_ips::check_standbys,
     names::check,
@@ -195,6 +197,8 @@ pub(crate) struct Doctor {
     lag: Mutex<Lag>,
     syncs: Mutex<SyncWindow>,
     stored: stored::StoredObjects,
+    /// The problems for the chunks whose last repair has failed.
+    damaged_files: Mutex<Vec<FoundProblem>>,
     /// When the node started after an unclean end, in milliseconds since the Unix epoch.
     pub(crate) recovered_ms: OnceLock<u64>,
     pub(crate) webhooks: FailingWebhooks,
@@ -236,6 +240,7 @@ impl Doctor {
             lag: Mutex::default(),
             syncs: Mutex::default(),
             stored: stored::StoredObjects::default(),
+            damaged_files: Mutex::default(),
             recovered_ms: OnceLock::new(),
             webhooks: FailingWebhooks::default(),
             waiting_canaries: Mutex::default(),

@@ -8,14 +8,18 @@ pub(crate) mod migration;
 pub(crate) mod repair;
 mod room;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock::Timestamp;
 use model::{
     Code, NodeId,
     files::{
-        BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, CHUNK_BYTES, Chunk, ContentsChange, Digest, FileList,
-        Holder, Inventory, ListError, ReadError, Texts, disk_bytes,
+        BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, CHUNK_BYTES, Chunk, Contents, ContentsChange, Digest,
+        FileList, Holder, Inventory, ListError, ReadError, Texts, disk_bytes,
     },
     size,
 };
@@ -117,9 +121,15 @@ impl Upload {
         }
     }
 
+    /// True if the holder has the version, and no upload replaces its damaged chunks.
     fn is_finished(&self) -> bool {
         let config = self.cluster.consensus.config().borrow().clone();
-        config.contents.has(&self.holder, self.digest)
+        config.contents.has(&self.holder, self.digest) && !self.is_running(&config.contents)
+    }
+
+    fn is_running(&self, contents: &Contents) -> bool {
+        let mut uploads = contents.uploads_of(&self.holder);
+        uploads.any(|(digest, _)| digest == self.digest)
     }
 
     async fn commit(&self, change: ContentsChange) -> Result<(), raft::Error> {
@@ -142,15 +152,24 @@ impl Upload {
         inspecting.await.map_err(bug)?
     }
 
-    /// Returns the `digests` that neither a version of the holder nor this upload has.
+    /// Returns the `digests` that neither a version of the holder nor this upload has, or that are
+    /// damaged on this node.
     pub(crate) async fn find_missing(
         &self,
         mut digests: Vec<Digest>,
     ) -> Result<Vec<Digest>, UploadError> {
+        let all_damaged = self.cluster.consensus.damaged_chunks();
         self.inspect(move |past, holder, version| {
             let mut inventory = Inventory::of_readable_versions(&past.config.contents, holder);
             inventory.add_upload(version);
-            digests.retain(|digest| !inventory.contains(*digest));
+
+            let own = all_damaged.iter().filter(|(owner, _)| owner == holder);
+            let mut damaged: HashSet<Digest> = own.map(|(_, digest)| *digest).collect();
+            // A client only asks for the files of missing parts.
+            let parts = inventory.parts_naming(&damaged);
+            damaged.extend(parts);
+
+            digests.retain(|digest| !inventory.contains(*digest) || damaged.contains(digest));
             Ok(digests)
         })
         .await
@@ -163,12 +182,16 @@ impl Upload {
         alongside: Vec<Digest>,
     ) -> Result<(), UploadError> {
         self.cluster.consensus.read_barrier(TIMEOUT).await?;
-        if self.is_finished() {
+        if bytes == 0 && self.is_finished() {
             return Ok(());
         }
 
         let bytes_max = self.bytes_max;
-        let measuring = self.inspect(move |past, holder, _| {
+        let measuring = self.inspect(move |past, holder, digest| {
+            // The chunks replace damaged ones, which already count.
+            if past.config.contents.has(holder, digest) {
+                return Ok(bytes_max);
+            }
             let room = Room::new(past, holder, &alongside, bytes_max, Timestamp::now());
             room.check_fits(bytes)
         });
@@ -266,11 +289,7 @@ impl Upload {
     pub(crate) async fn abort(&self) -> Result<(), UploadError> {
         self.cluster.consensus.read_barrier(TIMEOUT).await?;
         let config = self.cluster.consensus.config().borrow().clone();
-        let is_running = config
-            .contents
-            .uploads_of(&self.holder)
-            .any(|(digest, _)| digest == self.digest);
-        if !is_running {
+        if !self.is_running(&config.contents) {
             return Ok(());
         }
         let drop = ContentsChange::Drop {
@@ -288,9 +307,6 @@ impl Upload {
         alongside: &[Digest],
     ) -> Result<(), UploadError> {
         self.cluster.consensus.read_barrier(TIMEOUT).await?;
-        if self.is_finished() {
-            return Ok(());
-        }
         let digests = sized_chunks.iter().map(|(digest, _)| *digest).collect();
         let mut missing = BTreeSet::from_iter(self.find_missing(digests).await?);
         sized_chunks.retain(|(digest, _)| missing.remove(digest));
@@ -346,7 +362,7 @@ fn plan_finish(
     })
 }
 
-/// Uploads a version from this node, unless the holder has it. `sized_chunks` are all its chunks,
+/// Uploads the missing chunks of a version from this node. `sized_chunks` are all its chunks,
 /// which `read` provides. The versions `alongside` make no room for it.
 pub(crate) async fn store_version(
     node: &Arc<Node>,

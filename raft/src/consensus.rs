@@ -68,7 +68,8 @@ pub use self::{
     status::{Role, Status},
 };
 use self::{
-    failover::Contact, incoming::Incoming, levels::Levels, proposer::Proposer, service::Service,
+    chunk_transfer::REPAIR_WAIT, failover::Contact, incoming::Incoming, levels::Levels,
+    proposer::Proposer, service::Service,
 };
 use crate::{
     Error,
@@ -485,7 +486,12 @@ impl Consensus {
         let pin = self.inner.state_machine.chunks().pin();
         let state = self.state();
         let snapshots = self.inner.snapshots.clone();
-        blocking::run(move || Backup::write(state, &snapshots, pin)).await?
+        let backup = blocking::run(move || Backup::write(state, &snapshots, pin)).await??;
+        if backup.skipped_chunks() == 0 {
+            return Ok(backup);
+        }
+        tokio::time::sleep(REPAIR_WAIT).await;
+        blocking::run(move || backup.with_repaired_chunks()).await
     }
 
     /// Returns the free space on the disk of this node, in bytes.

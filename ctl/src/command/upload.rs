@@ -56,13 +56,18 @@ pub(super) struct DocumentChange<'a> {
 impl DocumentChange<'_> {
     /// Returns the result of a dry run.
     pub(super) async fn plan(&self) -> Result<WriteResult, CommandError> {
-        Box::pin(self.plan_with(&self.parameters)).await
+        let versions = describe_versions(self.client, self.files, SiteChunks::List).await?;
+        Box::pin(self.plan_with(&self.parameters, versions)).await
     }
 
-    async fn plan_with(&self, parameters: &CommonParameters) -> Result<WriteResult, CommandError> {
+    async fn plan_with(
+        &self,
+        parameters: &CommonParameters,
+        versions: Vec<PlannedVersion>,
+    ) -> Result<WriteResult, CommandError> {
         let mut request = self.request.clone();
         request.dry_run = true;
-        request.versions = describe_versions(self.client, self.files, SiteChunks::List).await?;
+        request.versions = versions;
 
         let call = Call::new(&Apply {}, &request, parameters).if_match(self.base);
         self.client.send(call).await
@@ -90,7 +95,14 @@ impl DocumentChange<'_> {
             consistency: Some(Consistency::Linearizable),
             ..self.parameters.clone()
         };
-        let planned = Box::pin(self.plan_with(&linearizable)).await?;
+        let described = describe_versions(self.client, self.files, SiteChunks::List).await?;
+        // Even an unchanged object lacks chunks if they are damaged.
+        let incomplete: Vec<_> = described
+            .iter()
+            .filter(|version| !version.chunks.is_empty())
+            .map(|version| version.digest)
+            .collect();
+        let planned = Box::pin(self.plan_with(&linearizable, described)).await?;
         let mut parameters = self.parameters.clone();
         if !planned.unprotect.is_empty() {
             self.confirm(&planned)?;
@@ -101,7 +113,7 @@ impl DocumentChange<'_> {
         for files in self
             .files
             .iter()
-            .filter(|files| may_change(&planned, files))
+            .filter(|files| may_change(&planned, files) || incomplete.contains(&files.digest()))
         {
             let transfer = Transfer::for_upload(self.client, files);
             if let Err(error) = interruptible(Box::pin(transfer.upload(&versions))).await {
@@ -125,7 +137,7 @@ impl DocumentChange<'_> {
     }
 }
 
-/// False if the plan shows that the object stays as it is, so the cluster has its files.
+/// False if the plan shows that the object stays as it is.
 fn may_change(planned: &WriteResult, files: &LocalFiles) -> bool {
     let mut steps = planned.steps.iter();
     planned.steps.len() < planned.counts.total()

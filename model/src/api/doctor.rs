@@ -76,6 +76,7 @@ problems! {
     ConfigStuck "A node does not use the newest config, or a stored object can't be served or \
                  would now be refused.";
     FileBroken "The last save of the files of `gwnode serve` has errors.";
+    FilesDamaged "Files of a site, a schema or a rule set are damaged, and no node has a copy.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
     FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses \
                       targets.";

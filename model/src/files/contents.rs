@@ -12,8 +12,8 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Chunk, Digest, File, FileList, ListError, PolicyFiles, ReadChunks, ReadError, TEXTS_BYTES_MAX,
-    packed,
+    Chunk, Digest, File, FileList, Inventory, ListError, PolicyFiles, ReadChunks, ReadError,
+    TEXTS_BYTES_MAX, packed,
     uploads::{Batch, Upload},
 };
 use crate::{Kind, Name, Owner, Revision};
@@ -89,6 +89,8 @@ pub struct Contents {
     disk: Option<Arc<dyn ReadChunks>>,
     /// Chunks that are not on the disk, such as the chunks of a plan.
     in_memory: OrdMap<(Holder, Digest), Chunk>,
+    /// The only chunks of this holder that may be read from the disk.
+    owned: Option<Arc<(Holder, BTreeSet<Digest>)>>,
 }
 
 impl PartialEq for Contents {
@@ -125,6 +127,32 @@ impl Contents {
             self.in_memory
                 .insert((holder.clone(), chunk.digest()), chunk);
         }
+    }
+
+    /// Lets this copy read only the chunks of the holder's versions and of these uploads from the
+    /// disk. A caller's list can name any digest, and the disk can still have the chunks of a
+    /// deleted team with the same name. Blocks the thread.
+    pub fn hide_unowned_chunks(
+        &mut self,
+        holder: &Holder,
+        uploads: impl IntoIterator<Item = Digest>,
+    ) {
+        let mut inventory = Inventory::of_readable_versions(self, holder);
+        for digest in uploads {
+            inventory.add_upload(digest);
+        }
+        let digests = inventory.chunks().map(|(digest, _)| digest).collect();
+        self.owned = Some(Arc::new((holder.clone(), digests)));
+    }
+
+    /// True if [`Self::hide_unowned_chunks`] has hidden a chunk. A cache must not return it either.
+    pub fn is_hidden(&self, holder: &Holder, digest: Digest) -> bool {
+        let Some((restricted, digests)) = self.owned.as_deref() else {
+            return false;
+        };
+        restricted == holder
+            && !digests.contains(&digest)
+            && !self.in_memory.contains_key(&(holder.clone(), digest))
     }
 
     /// Lets this copy have a version that was never uploaded, for a plan or a check. Its chunks may
@@ -209,8 +237,8 @@ impl Contents {
             return Ok(chunk.clone());
         }
         match &self.disk {
-            Some(disk) => disk.read(holder, digest),
-            None => Err(ReadError::Chunk {
+            Some(disk) if !self.is_hidden(holder, digest) => disk.read(holder, digest),
+            _ => Err(ReadError::Chunk {
                 digest,
                 reason: "it is missing".to_owned(),
             }),

@@ -37,19 +37,8 @@ impl<'c> Inventory<'c> {
         }
     }
 
-    /// Lists the chunks of all versions of the holder. Blocks the thread.
-    ///
-    /// # Errors
-    /// The list of a version can't be read.
-    pub fn of_all_versions(contents: &'c Contents, holder: &'c Holder) -> Result<Self, ReadError> {
-        let mut inventory = Self::new(contents, holder);
-        for (digest, _) in contents.versions_of(holder) {
-            inventory.add_version(digest)?;
-        }
-        Ok(inventory)
-    }
-
-    /// Like [`Self::of_all_versions`], but leaves out what a damaged list names.
+    /// Lists the chunks of all versions of the holder, except those that a damaged list names.
+    /// Blocks the thread.
     pub fn of_readable_versions(contents: &'c Contents, holder: &'c Holder) -> Self {
         let mut inventory = Self::new(contents, holder);
         for (digest, _) in contents.versions_of(holder) {
@@ -98,6 +87,26 @@ impl<'c> Inventory<'c> {
         if self.sizes.insert(digest, bytes).is_none() {
             self.disk_bytes += disk_bytes(bytes);
         }
+    }
+
+    /// Returns the parts of lists that name one of these chunks. Blocks the thread.
+    pub fn parts_naming(&self, digests: &HashSet<Digest>) -> HashSet<Digest> {
+        let mut parts = HashSet::new();
+        if digests.is_empty() {
+            return parts;
+        }
+        for digest in &self.read_parts {
+            let mut list = FileList::default();
+            if let Ok(part) = self.contents.read_chunk(self.holder, *digest)
+                && list.add_part(&part).is_ok()
+            {
+                let mut chunks = list.files().values().flat_map(|file| file.chunks.iter());
+                if chunks.any(|chunk| digests.contains(chunk)) {
+                    parts.insert(*digest);
+                }
+            }
+        }
+        parts
     }
 
     /// True if the inventory has this chunk.

@@ -33,6 +33,7 @@ const TITLES = {
   DiskFault: (id) => `${nodeName(id)} can't store changes`,
   ConfigStuck: (path) => path ? `${path} must be corrected` : "A node serves an old config",
   FileBroken: (name) => `${name} has errors`,
+  FilesDamaged: (path) => path ? `${path} has damaged files` : "Replaced files are damaged",
   FloatingIpDown: (name) => `Floating IP ${name} is at risk`,
   FloatingIpAtRisk: (name) => `Floating IP ${name} lacks a standby node`,
   NameUnresolved: (name) => `Lookups of targets fail: ${name}`,

@@ -127,6 +127,7 @@ fn has_own_subject(
             | ProblemKind::ErrorsUp
             | ProblemKind::UnsafeTraffic
             | ProblemKind::ConfigStuck
+            | ProblemKind::FilesDamaged
     );
     if !is_for_teams {
         return false;

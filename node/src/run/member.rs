@@ -243,9 +243,16 @@ impl Runner {
         });
         self.spawn_restarted(cluster, uploads::migration::run_on_leader);
         let rollouts = self.rollouts.clone();
+        let doctor = self.doctor.clone();
         self.spawn_restarted(cluster, move |_, cluster| {
             let rollouts = rollouts.clone();
-            uploads::repair::run(cluster, move || rollouts.reinstall())
+            let doctor = doctor.clone();
+            let config = cluster.consensus.config();
+            let reinstall = move || rollouts.reinstall();
+            uploads::repair::run(cluster, reinstall, move |damaged| {
+                let config = config.borrow().clone();
+                doctor.set_damaged_chunks(&config, damaged);
+            })
         });
         self.spawn_restarted(cluster, |node, cluster| {
             uploads::expiry::drop_periodically(cluster, node.clocks.subscribe())

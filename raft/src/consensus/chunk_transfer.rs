@@ -1,9 +1,10 @@
 //! Gives a member the chunks of the config's files before it gets a snapshot, which only names them.
 //!
 //! The leader offers all chunks on its disk, and uploads the chunks that the member lacks. So a
-//! member that has installed a snapshot has its files, and an interrupted transfer resumes.
+//! member that has installed a snapshot has its files, and an interrupted transfer resumes. If the
+//! leader lacks a chunk, the member finds that after the installation, and repairs it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cluster_proto::raft::{ChunkBatch, ChunksRequest, HeldChunk, UploadKind};
@@ -31,19 +32,34 @@ use crate::{
 const OFFERED_MAX: usize = 200;
 /// The disk space that received chunks leave free for the snapshot and the log.
 const RESERVE_BYTES: u64 = 64 << 20;
-/// How long a transfer waits for the repair of the leader's damaged chunks.
-const REPAIR_WAIT: Duration = Duration::from_secs(5);
+/// How long a transfer or a backup waits for the repair of this node's damaged chunks.
+pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 impl Consensus {
-    /// Waits for a chunk that this node has failed to read.
-    pub async fn next_damaged_chunk(&self) -> (Holder, Digest) {
-        self.inner.state_machine.chunks().next_damaged().await
+    /// Returns the chunks that are known to be missing or damaged on this node.
+    pub fn damaged_chunks(&self) -> BTreeSet<(Holder, Digest)> {
+        self.inner.state_machine.chunks().damaged()
     }
 
-    /// Returns a chunk if this node has it, and it is intact.
+    /// Returns the chunks that the config needs, and that this node lacks or has failed to read.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the chunks on the disk can't be listed.
+    pub async fn find_damaged_chunks(&self) -> Result<Vec<(Holder, Digest)>, Error> {
+        let store = self.inner.state_machine.chunks().clone();
+        let config = self.inner.state_machine.config();
+        blocking::run(move || store.find_damaged(|| config.borrow().contents.clone())).await?
+    }
+
+    /// Waits until [`Self::find_damaged_chunks`] may have a new result. Only one task may wait.
+    pub async fn chunk_check_requested(&self) {
+        self.inner.state_machine.chunks().check_requested().await;
+    }
+
+    /// Returns a chunk if this node has it, and it is intact. Otherwise it counts as damaged.
     pub async fn intact_chunk(&self, holder: Holder, digest: Digest) -> Option<Chunk> {
         let store = self.inner.state_machine.chunks().clone();
-        let reading = blocking::run(move || store.try_read(&holder, digest));
+        let reading = blocking::run(move || store.read(&holder, digest));
         reading.await.ok()?.ok()
     }
 

@@ -4,7 +4,7 @@
 //! By default, a snapshot is due after 10,000 entries or 32 MiB of entries. The threshold in bytes
 //! is at least half of the last snapshot (Ongaro, "Consensus: Bridging Theory and Practice",
 //! section 5.1.2). A snapshot is also due when the state has lost half of its size, and at least 32
-//! MiB, and when files were dropped. At most 1,000 entries and 16 MiB remain before the snapshot.
+//! MiB, and when chunks are useless. At most 1,000 entries and 16 MiB remain before the snapshot.
 //!
 //! openraft reads all entries that are committed together into memory before it applies them. So a
 //! follower that catches up can hold about as much as the leader's log.
@@ -20,7 +20,7 @@ use std::{
 use openraft::async_runtime::WatchReceiver;
 
 use super::{Consensus, Settings};
-use crate::runtime::blocking;
+use crate::{runtime::blocking, storage::chunks::SweepBlocker};
 
 /// After this time without a new snapshot, the request for one is repeated. openraft ignores a
 /// request while it builds a snapshot.
@@ -99,7 +99,8 @@ fn index_after(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-/// Requests snapshots and purges after changes. Returns only when Raft has stopped, with `None`.
+/// Requests snapshots, purges and sweeps after changes. Returns only when Raft has stopped, with
+/// `None`.
 pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
@@ -149,9 +150,8 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             state,
             state_peak,
         };
-        let chunks = inner.state_machine.chunks();
-        let frees_files = sizes.new_entries > 0
-            && chunks.has_dropped_after(newest_snapshot.map_or(0, |id| id.index));
+        let blocker = inner.state_machine.try_sweep().await.ok()?;
+        let frees_files = sizes.new_entries > 0 && blocker == Some(SweepBlocker::OldSnapshot);
         if sizes.is_snapshot_due(&inner.settings) || frees_files {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
@@ -163,7 +163,12 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
                 )
                 .await;
         } else {
-            applied.changed().await.ok()?;
+            let chunks = inner.state_machine.chunks();
+            tokio::select! {
+                biased;
+                changed = applied.changed() => changed.ok()?,
+                () = chunks.unpinned(), if blocker == Some(SweepBlocker::Pin) => {}
+            }
         }
     }
 }

@@ -45,8 +45,7 @@ impl Backup {
         pin: ChunkPin,
     ) -> Result<Self, Error> {
         state.config.contents = state.config.contents.without_uploads();
-        let files = FilesSection::new(&state.config, pin)
-            .map_err(|error| Error::io("the config's files", &io::Error::other(error)))?;
+        let files = FilesSection::new(&state.config, pin);
         let snapshot = snapshots.write_temporary(&state)?;
         let io_error = |error: io::Error| Error::io(snapshot.path(), &error);
         let file = snapshot.open().map_err(io_error)?;
@@ -66,6 +65,21 @@ impl Backup {
     /// Returns the size of the backup.
     pub fn bytes(&self) -> u64 {
         self.state_bytes + self.files.bytes()
+    }
+
+    /// Adds the skipped chunks that were repaired since, and logs the others. Blocks the thread.
+    pub(crate) fn with_repaired_chunks(mut self) -> Self {
+        self.files.add_intact_chunks();
+        let chunks = self.files.skipped;
+        if chunks > 0 {
+            tracing::error!(chunks, "a backup lacks damaged files: see `gwctl doctor`");
+        }
+        self
+    }
+
+    /// Returns the number of chunks that the backup lacks, because they are damaged.
+    pub fn skipped_chunks(&self) -> usize {
+        self.files.skipped
     }
 
     /// Leaves the chunks of the config's files out if they are large, and returns them with their

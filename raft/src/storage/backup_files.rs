@@ -11,6 +11,7 @@
 //! | `e` | nothing. It is the last frame |
 
 use std::{
+    collections::BTreeSet,
     io::{self, Read},
     path::Path,
 };
@@ -21,7 +22,7 @@ use model::{
 };
 
 use super::{
-    chunks::{self, ChunkId, ChunkPin, file_name, parse_file_name},
+    chunks::{ChunkId, ChunkPin, Needed, file_name, parse_file_name},
     snapshot::{BACKUP_FRAME_BYTES_MAX, check_end, read_error},
 };
 use crate::{Error, error::BadRecord};
@@ -63,26 +64,50 @@ pub(super) struct FilesSection {
     contents: Contents,
     /// Each frame with the offset of its end.
     frames: Vec<(Frame, u64)>,
+    /// The number of damaged chunks, which the section leaves out.
+    pub(super) skipped: usize,
     _pin: ChunkPin,
 }
 
 impl FilesSection {
-    /// Lists the chunks of `config`. `pin` must be older than `config`.
-    pub(super) fn new(config: &Config, pin: ChunkPin) -> Result<Self, ReadError> {
+    /// Lists and verifies the chunks of `config`. `pin` must be older than `config`.
+    pub(super) fn new(config: &Config, pin: ChunkPin) -> Self {
         let mut section = Self {
             contents: config.contents.clone(),
             frames: Vec::new(),
+            skipped: 0,
             _pin: pin,
         };
-        let needed = chunks::needed_by(&config.contents)?;
-        if !needed.is_empty() {
-            section.set_frames(
-                needed
-                    .into_iter()
-                    .map(|(id, bytes)| Frame::Chunk(id, bytes)),
-            );
+        if !config.contents.holders().is_empty() {
+            section.add_intact_chunks();
         }
-        Ok(section)
+        section
+    }
+
+    /// Reads the chunks that the section lacks, and adds the intact ones. A damaged file must not
+    /// prevent the backup of everything else.
+    pub(super) fn add_intact_chunks(&mut self) {
+        let mut verified = BTreeSet::new();
+        for (frame, _) in self.frames.drain(..) {
+            if let Frame::Chunk(id, _) = frame {
+                verified.insert(id);
+            }
+        }
+
+        let Needed {
+            sizes,
+            mut unreadable,
+        } = Needed::by(&self.contents);
+        let mut frames = Vec::new();
+        for (id, bytes) in sizes {
+            if verified.contains(&id) || self.read_chunk(&id.0, id.1).is_ok() {
+                frames.push(Frame::Chunk(id, bytes));
+            } else {
+                unreadable.insert(id);
+            }
+        }
+        self.skipped = unreadable.len();
+        self.set_frames(frames.into_iter());
     }
 
     fn set_frames(&mut self, frames: impl Iterator<Item = Frame>) {

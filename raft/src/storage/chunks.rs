@@ -5,10 +5,10 @@
 //! thousands of them. After a power failure, the node applies the log again from its snapshot. So
 //! the chunks only have to be durable before a snapshot replaces their entries.
 //!
-//! Chunks are deleted after a snapshot, if neither it nor the newest state needs them.
+//! A *sweep* deletes the chunks that neither the newest snapshot nor the newest state needs.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read},
     path::{Path, PathBuf},
     sync::{
@@ -31,7 +31,7 @@ use model::{
 };
 use openraft::EntryPayload;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     Error,
@@ -46,8 +46,6 @@ use crate::{
 const CHUNKS_DIR: &str = "files";
 /// The name of the file that is being written.
 const TEMPORARY_NAME: &str = "incoming";
-/// The maximum number of damaged chunks that wait for their repair.
-const DAMAGED_MAX: usize = 10_000;
 
 /// Names a chunk.
 pub(crate) type ChunkId = (Holder, Digest);
@@ -69,21 +67,57 @@ pub(crate) fn parse_file_name(name: &str) -> Option<ChunkId> {
     Some((Holder(team), Digest::parse(digest)?))
 }
 
-/// Returns the chunks that the versions and uploads of all holders need.
-///
-/// # Errors
-/// The list of a version can't be read.
-pub(crate) fn needed_by(contents: &Contents) -> Result<BTreeMap<ChunkId, u64>, ReadError> {
-    let mut needed = BTreeMap::new();
-    for holder in contents.holders() {
-        let mut inventory = Inventory::of_all_versions(contents, &holder)?;
-        for (digest, _) in contents.uploads_of(&holder) {
-            inventory.add_upload(digest);
+/// The chunks that the versions and uploads of all holders need.
+#[derive(Default)]
+pub(crate) struct Needed {
+    /// The size of each chunk.
+    pub(crate) sizes: BTreeMap<ChunkId, u64>,
+    /// The chunks of lists that can't be read. Their holders need further, unknown chunks.
+    pub(crate) unreadable: BTreeSet<ChunkId>,
+}
+
+impl Needed {
+    /// Reads the lists of all versions. Blocks the thread.
+    pub(crate) fn by(contents: &Contents) -> Self {
+        let mut needed = Self::default();
+        for holder in contents.holders() {
+            let mut inventory = Inventory::new(contents, &holder);
+            for (version, _) in contents.versions_of(&holder) {
+                let unreadable = match inventory.add_version(version) {
+                    Ok(()) => continue,
+                    Err(ReadError::Chunk { digest, .. }) => digest,
+                    Err(_) => version,
+                };
+                needed.unreadable.insert((holder.clone(), unreadable));
+            }
+            for (digest, _) in contents.uploads_of(&holder) {
+                inventory.add_upload(digest);
+            }
+            for (digest, bytes) in inventory.chunks() {
+                needed.sizes.insert((holder.clone(), digest), bytes);
+            }
         }
-        let chunks = inventory.chunks();
-        needed.extend(chunks.map(|(digest, bytes)| ((holder.clone(), digest), bytes)));
+        needed
     }
-    Ok(needed)
+
+    fn contains(&self, id: &ChunkId) -> bool {
+        self.sizes.contains_key(id) || self.unreadable.contains(id)
+    }
+
+    /// Removes the chunks from `ids` that are needed, or that an unreadable list may name.
+    fn remove_from(&self, ids: &mut Vec<ChunkId>) {
+        let unknown = BTreeSet::from_iter(self.unreadable.iter().map(|(holder, _)| holder));
+        ids.retain(|id| !self.contains(id) && !unknown.contains(&id.0));
+    }
+}
+
+/// What keeps a sweep from deleting the chunks that the newest state does not need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SweepBlocker {
+    /// A [`ChunkPin`] exists.
+    Pin,
+    /// The newest snapshot is older than the state, and may need the chunks.
+    OldSnapshot,
 }
 
 /// The folder with the chunks. All methods block the thread.
@@ -95,16 +129,15 @@ pub(crate) struct ChunkStore {
     folder: PathBuf,
     writes: Mutex<Writes>,
     syncing: Mutex<()>,
-    /// The chunks that could not be read, and wait for their repair. They take turns, so that a
-    /// chunk that no member has does not starve the others.
-    damaged: Mutex<VecDeque<ChunkId>>,
-    damage_found: Notify,
-    /// Each [`ChunkPin`] is a clone.
-    pins: Arc<()>,
-    /// The index of the last log entry that has dropped a version or an upload.
-    dropped_at: AtomicU64,
+    /// The chunks that are missing or could not be read, and wait for their repair.
+    damaged: Mutex<BTreeSet<ChunkId>>,
+    check_requested: Notify,
+    /// Each [`ChunkPin`] is a receiver.
+    pins: watch::Sender<()>,
     /// The index of the last log entry after which chunks may have become useless.
     outdated_at: AtomicU64,
+    /// The applied index up to which useless chunks are deleted. `None` makes a sweep due.
+    swept_at: Mutex<Option<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -113,32 +146,27 @@ struct Writes {
     unsynced: Option<BTreeSet<PathBuf>>,
     /// The chunks that only a state with this applied index knows about.
     ahead: BTreeMap<ChunkId, u64>,
-    /// The index of the snapshot after which chunks were last deleted.
-    swept_at: Option<u64>,
 }
 
 /// While this exists, no chunk is deleted.
 #[derive(Debug)]
 pub(crate) struct ChunkPin {
-    _count: Arc<()>,
+    _count: watch::Receiver<()>,
 }
 
 impl ReadChunks for ChunkStore {
     fn read(&self, holder: &Holder, digest: Digest) -> Result<Chunk, ReadError> {
         self.try_read(holder, digest).inspect_err(|_| {
-            let id = (holder.clone(), digest);
-            let mut damaged = self.damaged.lock();
-            if damaged.len() < DAMAGED_MAX && !damaged.contains(&id) {
-                damaged.push_back(id);
+            if self.damaged.lock().insert((holder.clone(), digest)) {
+                self.request_check();
             }
-            self.damage_found.notify_one();
         })
     }
 }
 
 impl ChunkStore {
     /// Reads a chunk that may well be missing, so it does not count as damaged.
-    pub(crate) fn try_read(&self, holder: &Holder, digest: Digest) -> Result<Chunk, ReadError> {
+    fn try_read(&self, holder: &Holder, digest: Digest) -> Result<Chunk, ReadError> {
         let unreadable = |reason: String| ReadError::Chunk { digest, reason };
         let mut data = Vec::new();
         self.files
@@ -157,15 +185,39 @@ impl ChunkStore {
         Ok(chunk)
     }
 
-    /// Waits for a chunk that could not be read. This does not block the thread.
-    pub(crate) async fn next_damaged(&self) -> ChunkId {
-        loop {
-            let next = self.damaged.lock().pop_front();
-            if let Some(id) = next {
-                return id;
-            }
-            self.damage_found.notified().await;
-        }
+    /// Returns the chunks that are known to be missing or damaged. This does not block the thread.
+    pub(crate) fn damaged(&self) -> BTreeSet<ChunkId> {
+        self.damaged.lock().clone()
+    }
+
+    /// Reports that [`Self::find_damaged`] may have a new result.
+    pub(crate) fn request_check(&self) {
+        self.check_requested.notify_one();
+    }
+
+    /// Waits for [`Self::request_check`]. This does not block the thread.
+    pub(crate) async fn check_requested(&self) {
+        self.check_requested.notified().await;
+    }
+
+    /// Returns the chunks that the `newest` contents need, and that are missing or could not be
+    /// read. It forgets the damage of other chunks, and reads only lists.
+    pub(crate) fn find_damaged(
+        &self,
+        newest: impl FnOnce() -> Contents,
+    ) -> Result<Vec<ChunkId>, Error> {
+        // Both come before the contents: later ones can drop a chunk, or need a damaged one.
+        let _pin = self.pin();
+        let known = self.damaged();
+        let needed = Needed::by(&newest());
+        let listed = BTreeSet::from_iter(self.list()?);
+
+        let mut damaged = self.damaged.lock();
+        damaged.retain(|id| needed.contains(id) || !known.contains(id));
+        let missing = needed.sizes.keys().filter(|id| !listed.contains(*id));
+        damaged.extend(missing.cloned());
+        let found = damaged.iter().filter(|id| needed.contains(id));
+        Ok(found.cloned().collect())
     }
 
     /// Returns the store in a data directory. It touches no file until it has a chunk.
@@ -177,10 +229,10 @@ impl ChunkStore {
             writes: Mutex::default(),
             syncing: Mutex::default(),
             damaged: Mutex::default(),
-            damage_found: Notify::new(),
-            pins: Arc::default(),
-            dropped_at: AtomicU64::default(),
+            check_requested: Notify::new(),
+            pins: watch::Sender::new(()),
             outdated_at: AtomicU64::default(),
+            swept_at: Mutex::default(),
         })
     }
 
@@ -237,7 +289,13 @@ impl ChunkStore {
             unsynced.insert(path);
             Ok(())
         });
-        written.map_err(|error| self.io_error(&error))
+        drop(writes);
+        written.map_err(|error| self.io_error(&error))?;
+
+        if self.damaged.lock().contains(&id) {
+            self.request_check();
+        }
+        Ok(())
     }
 
     /// Applies a committed entry to `state`, and writes the chunks that it adds.
@@ -258,11 +316,12 @@ impl ChunkStore {
                 }
             }
             // An upload can have chunks that its version does not use.
-            Some((_, ContentsChange::Finish { .. })) => self.mark_outdated(index),
+            Some((_, ContentsChange::Finish { .. } | ContentsChange::Drop { .. })) => {
+                self.mark_outdated(index);
+            }
             _ => {}
         }
         if state.config.contents.has_dropped_since(&before) {
-            self.dropped_at.fetch_max(index, Ordering::Relaxed);
             self.mark_outdated(index);
         }
         Ok(response)
@@ -285,11 +344,6 @@ impl ChunkStore {
         self.outdated_at.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// True if only a snapshot after the entry `index` can free the room of dropped files.
-    pub(crate) fn has_dropped_after(&self, index: u64) -> bool {
-        self.dropped_at.load(Ordering::Relaxed) > index
-    }
-
     /// Makes the chunks durable, before a snapshot of `state` replaces their log entries.
     pub(crate) fn sync_for(&self, state: &State) -> Result<(), Error> {
         if state.config.contents.holders().is_empty() {
@@ -305,6 +359,12 @@ impl ChunkStore {
         if paths.is_empty() {
             return Ok(());
         }
+        // After a failure, the next sync lists the folder again.
+        self.sync_files(paths)
+            .inspect_err(|_| self.writes.lock().unsynced = None)
+    }
+
+    fn sync_files(&self, paths: BTreeSet<PathBuf>) -> io::Result<()> {
         for path in paths {
             match self.stored.open(&path) {
                 Ok(file) => file.sync()?,
@@ -324,7 +384,15 @@ impl ChunkStore {
     /// Writes a chunk again, durably, because its log entry may have been purged.
     pub(crate) fn repair(&self, holder: &Holder, chunk: &Chunk) -> Result<(), Error> {
         self.put(holder, chunk, 0)?;
-        self.sync().map_err(|error| self.io_error(&error))
+        self.sync().map_err(|error| self.io_error(&error))?;
+        self.damaged
+            .lock()
+            .remove(&(holder.clone(), chunk.digest()));
+
+        // A repaired list can name further missing chunks, and lets a sweep cover its holder.
+        self.request_check();
+        *self.swept_at.lock() = None;
+        Ok(())
     }
 
     /// Deletes all chunks, and the folder unless it has other files.
@@ -343,56 +411,99 @@ impl ChunkStore {
     pub(crate) fn pin(&self) -> ChunkPin {
         let _writes = self.writes.lock();
         ChunkPin {
-            _count: self.pins.clone(),
+            _count: self.pins.subscribe(),
         }
     }
 
-    /// Deletes the chunks that neither the newest snapshot nor the newest state needs. A failure
-    /// only costs room, so it is logged.
+    /// Waits until no [`ChunkPin`] exists. This does not block the thread.
+    pub(crate) async fn unpinned(&self) {
+        self.pins.closed().await;
+    }
+
+    /// True if chunks may have become useless since the last sweep, or if there was none yet. This
+    /// does not block the thread.
+    pub(crate) fn is_sweep_due(&self) -> bool {
+        *self.swept_at.lock() < Some(self.outdated_at.load(Ordering::Relaxed))
+    }
+
+    /// Deletes the chunks that neither the newest snapshot nor the newest state needs. After a
+    /// pin has stopped it, the sweep stays due.
     pub(crate) fn sweep(&self, snapshot: &State, newest: &State) {
-        let index_of = |state: &State| state.applied.map_or(0, |id| id.index);
+        self.release_reserved(newest);
+        if self.is_sweep_due() && self.delete(self.find_unneeded(&[snapshot, newest])) {
+            *self.swept_at.lock() = Some(index_of(snapshot));
+        }
+    }
+
+    /// Sweeps without a new snapshot, if that can delete all chunks that `newest` does not need.
+    /// `is_in_snapshot` says whether the newest snapshot has this state.
+    pub(crate) fn try_sweep(
+        &self,
+        newest: &State,
+        is_in_snapshot: impl FnOnce() -> bool,
+    ) -> Option<SweepBlocker> {
+        self.release_reserved(newest);
+        let unneeded = self.find_unneeded(&[newest]);
+        if !unneeded.is_empty() {
+            if self.pins.receiver_count() > 0 {
+                return Some(SweepBlocker::Pin);
+            }
+            if !is_in_snapshot() {
+                return Some(SweepBlocker::OldSnapshot);
+            }
+            if !self.delete(unneeded) {
+                return Some(SweepBlocker::Pin);
+            }
+        }
+        *self.swept_at.lock() = Some(index_of(newest));
+        None
+    }
+
+    /// Ends the reservations that this state knows about.
+    fn release_reserved(&self, newest: &State) {
         let mut writes = self.writes.lock();
         writes.ahead.retain(|_, index| *index > index_of(newest));
-        let is_due = writes.swept_at < Some(self.outdated_at.load(Ordering::Relaxed));
-        drop(writes);
-        if !is_due {
-            return;
-        }
-
-        match self.delete_unneeded([snapshot, newest]) {
-            Ok(true) => self.writes.lock().swept_at = Some(index_of(snapshot)),
-            Ok(false) => {}
-            Err(error) => {
-                tracing::error!(%error, "files that are no longer needed stay on the disk")
-            }
-        }
     }
 
-    /// Returns `false` if a pin has stopped it.
-    fn delete_unneeded(&self, states: [&State; 2]) -> Result<bool, Error> {
-        let mut unneeded = self.list()?;
+    /// Returns the chunks that are not reserved, and that none of these states needs. A failure
+    /// only costs room, so it is logged.
+    fn find_unneeded(&self, states: &[&State]) -> Vec<ChunkId> {
+        let listed = self.list().inspect_err(|error| {
+            tracing::error!(%error, "files that are no longer needed stay on the disk");
+        });
+        let mut unneeded = listed.unwrap_or_default();
         for state in states {
-            if unneeded.is_empty() {
-                break;
+            if !unneeded.is_empty() {
+                Needed::by(&state.config.contents).remove_from(&mut unneeded);
             }
-            let needed = needed_by(&state.config.contents).map_err(|error| {
-                Error::damaged(&self.folder, "a list of files", error.to_string())
-            })?;
-            unneeded.retain(|id| !needed.contains_key(id));
         }
 
+        let writes = self.writes.lock();
+        unneeded.retain(|id| !writes.ahead.contains_key(id));
+        unneeded
+    }
+
+    /// Deletes chunks, unless they were reserved since. Returns `false` if a pin has stopped it.
+    fn delete(&self, unneeded: Vec<ChunkId>) -> bool {
         for id in unneeded {
             let writes = self.writes.lock();
-            if Arc::strong_count(&self.pins) > 1 {
-                return Ok(false);
+            if self.pins.receiver_count() > 0 {
+                return false;
             }
-            if !writes.ahead.contains_key(&id) {
-                let removed = self.stored.remove(&self.path(&id));
-                removed.map_err(|error| self.io_error(&error))?;
+            if !writes.ahead.contains_key(&id)
+                && let Err(error) = self.stored.remove(&self.path(&id))
+            {
+                let error = self.io_error(&error);
+                tracing::error!(%error, "files that are no longer needed stay on the disk");
+                break;
             }
         }
-        Ok(true)
+        true
     }
+}
+
+fn index_of(state: &State) -> u64 {
+    state.applied.map_or(0, |id| id.index)
 }
 
 /// Returns the change of files in an entry, unless it was refused.
@@ -412,6 +523,7 @@ fn accepted_change<'e>(
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use journal::SystemFiles;
     use model::files::FileList;
 
@@ -445,7 +557,12 @@ mod tests {
 
         /// Uploads a version with one file, which has three chunks in all.
         fn upload(&mut self, text: &str) -> Digest {
-            let (digest, chunks) = FileList::chunks_of([("a", text.as_bytes())]).unwrap();
+            self.upload_with(text, None)
+        }
+
+        fn upload_with(&mut self, text: &str, unused: Option<Chunk>) -> Digest {
+            let (digest, mut chunks) = FileList::chunks_of([("a", text.as_bytes())]).unwrap();
+            chunks.extend(unused);
             self.apply(ContentsChange::Begin {
                 digest,
                 bytes: 1 << 20,
@@ -468,6 +585,23 @@ mod tests {
             });
         }
 
+        fn path(&self, digest: Digest) -> PathBuf {
+            self.store.path(&(Holder(None), digest))
+        }
+
+        /// Replaces the store, as a new process does.
+        fn restart(&mut self) {
+            self.store = ChunkStore::new(Arc::new(SystemFiles), None, self.dir.path());
+            self.state.config.contents.set_disk(self.store.clone());
+        }
+
+        fn find_damaged(&self) -> Vec<Digest> {
+            let found = self
+                .store
+                .find_damaged(|| self.state.config.contents.clone());
+            Vec::from_iter(found.unwrap().into_iter().map(|(_, digest)| digest))
+        }
+
         fn chunks_after_sweep(&self, snapshot: &State, newest: &State) -> usize {
             self.store.sweep(snapshot, newest);
             self.store.list().unwrap().len()
@@ -480,9 +614,7 @@ mod tests {
         let old = rig.upload("old");
         let snapshot = rig.state.clone();
         rig.upload("new");
-        assert!(!rig.store.has_dropped_after(0));
         rig.drop_version(old);
-        assert!(rig.store.has_dropped_after(0));
         assert_eq!(rig.chunks_after_sweep(&snapshot, &rig.state), 6);
 
         let pin = rig.store.pin();
@@ -501,18 +633,83 @@ mod tests {
         assert_eq!(rig.chunks_after_sweep(&read, &read), 3);
     }
 
-    #[tokio::test]
-    async fn damaged_chunks_take_turns() {
-        let rig = Rig::new();
-        let [first, second] = [b"1", b"2"].map(|data| Digest::new(data));
-        for digest in [first, first, second] {
-            assert!(rig.store.read(&Holder(None), digest).is_err());
+    #[test]
+    fn a_sweep_stays_due_through_a_pin_and_a_restart() {
+        let mut rig = Rig::new();
+        let digest = rig.upload("old");
+        rig.drop_version(digest);
+        rig.restart();
+
+        let pin = rig.store.pin();
+        let try_sweep = |is_in_snapshot| rig.store.try_sweep(&rig.state, || is_in_snapshot);
+        assert_eq!(try_sweep(true), Some(SweepBlocker::Pin));
+        assert!(rig.store.unpinned().now_or_never().is_none());
+        drop(pin);
+        assert!(rig.store.unpinned().now_or_never().is_some());
+
+        assert_eq!(try_sweep(false), Some(SweepBlocker::OldSnapshot));
+        assert!(rig.store.is_sweep_due());
+        assert_eq!(try_sweep(true), None);
+        assert!(!rig.store.is_sweep_due());
+        assert!(rig.store.list().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_finished_upload_needs_a_snapshot_only_for_unused_chunks() {
+        let mut rig = Rig::new();
+        rig.upload("exact");
+        assert_eq!(rig.store.try_sweep(&rig.state, || false), None);
+
+        rig.upload_with("padded", Some(Chunk::new(&b"unused"[..])));
+        assert!(rig.store.is_sweep_due());
+        let blocker = rig.store.try_sweep(&rig.state, || false);
+        assert_eq!(blocker, Some(SweepBlocker::OldSnapshot));
+        assert_eq!(rig.chunks_after_sweep(&rig.state, &rig.state), 6);
+    }
+
+    #[test]
+    fn an_unreadable_list_keeps_only_the_chunks_of_its_holder() {
+        let mut rig = Rig::new();
+        let version = rig.upload("text");
+        std::fs::write(rig.path(version), "damaged").unwrap();
+        let team = Holder(Name::new("pay").ok());
+        rig.store.put(&team, &Chunk::new(&b"old"[..]), 0).unwrap();
+        assert_eq!(rig.chunks_after_sweep(&rig.state, &rig.state), 3);
+    }
+
+    #[test]
+    fn only_needed_chunks_count_as_damaged_until_their_repair() {
+        let mut rig = Rig::new();
+        let version = rig.upload("text");
+        let root = rig.store.read(&Holder(None), version).unwrap();
+        let file = Chunk::new(&b"text"[..]);
+        for digest in [version, file.digest()] {
+            std::fs::remove_file(rig.path(digest)).unwrap();
         }
-        for expected in [first, second, first] {
-            let (holder, digest) = rig.store.next_damaged().await;
-            assert_eq!(digest, expected);
-            assert!(rig.store.read(&holder, digest).is_err());
+        assert!(rig.store.read(&Holder(None), Digest::new(b"?")).is_err());
+
+        for chunk in [root, file] {
+            assert_eq!(rig.find_damaged(), [chunk.digest()]);
+            rig.store.repair(&Holder(None), &chunk).unwrap();
+            assert!(rig.store.check_requested().now_or_never().is_some());
         }
+        assert!(rig.find_damaged().is_empty());
+        assert!(rig.store.damaged().is_empty());
+    }
+
+    #[test]
+    fn a_failed_sync_forgets_no_file() {
+        let mut rig = Rig::new();
+        let path = rig.path(Digest::new(b"text"));
+        rig.upload("text");
+        // A link to itself can't be opened.
+        std::fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(rig.store.sync().is_err());
+
+        std::fs::remove_file(&path).unwrap();
+        let mut writes = rig.store.writes.lock();
+        assert_eq!(rig.store.unsynced(&mut writes).unwrap().len(), 2);
     }
 
     #[test]
@@ -520,8 +717,7 @@ mod tests {
         let mut rig = Rig::new();
         rig.upload("text");
         let digest = Digest::new(b"text");
-        let path = rig.dir.path().join(CHUNKS_DIR).join(digest.to_string());
-        std::fs::write(path, "test").unwrap();
+        std::fs::write(rig.path(digest), "test").unwrap();
         assert!(rig.store.read(&Holder(None), digest).is_err());
 
         rig.upload("text");

@@ -26,7 +26,7 @@ use crate::{
         waiting::PendingConfirmation,
     },
     storage::{
-        chunks::ChunkStore,
+        chunks::{ChunkStore, SweepBlocker},
         snapshot::{SnapshotFile, Snapshots},
         store::writer::StoreWriter,
         sync::{MarkUpdate, SyncCounts, Syncer},
@@ -222,16 +222,33 @@ impl StateMachine {
 
         let _snapshot_guard = self.snapshot_lock.lock().await;
         self.snapshots.adopt(file)?;
+        self.chunks
+            .mark_outdated(state.applied.map_or(0, |id| id.index));
         self.publish(state.clone()).await?;
+        // The leader may have lacked chunks.
+        self.chunks.request_check();
 
         let store = self.store.clone();
         let chunks = self.chunks.clone();
         blocking::run(move || {
-            chunks.mark_outdated(state.applied.map_or(0, |id| id.index));
             chunks.sweep(&state, &state);
             store.replace(&state)
         })
         .await?
+    }
+
+    /// Deletes useless chunks if a sweep is due, or returns what prevents that.
+    pub(crate) async fn try_sweep(&self) -> Result<Option<SweepBlocker>, Error> {
+        // A node without a state may have the chunks of a snapshot that is still to come.
+        if self.applied.borrow().is_none() || !self.chunks.is_sweep_due() {
+            return Ok(None);
+        }
+
+        let _snapshot_guard = self.snapshot_lock.lock().await;
+        let state = self.state();
+        let chunks = self.chunks.clone();
+        let snapshots = self.snapshots.clone();
+        blocking::run(move || chunks.try_sweep(&state, || snapshots.last() == state.applied)).await
     }
 }
 

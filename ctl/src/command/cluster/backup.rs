@@ -50,6 +50,11 @@ impl Backup {
             writer.write_all(&chunk).map_err(failed)?;
         }
         let bytes = writer.finish(&self.file).map_err(failed)?;
+        if let Some(count @ 1..) = number_header(download.headers(), "x-phalanx-skipped-chunks") {
+            output::warn(&[format!(
+                "the backup lacks damaged files (chunks: {count}). `gwctl doctor` names them"
+            )]);
+        }
 
         let secrets = describe_secrets(download.headers(), is_encrypted);
         let traffic = describe_traffic(download.headers());

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use base::backoff::Backoff;
 use model::{
+    Code,
     api::{
         AbortUpload, BeginUpload, ChunkDigests, Chunks, DIGESTS_MAX, FindMissingChunks,
         FinishUpload, Operation, PlannedVersion, SendChunks, UploadRequest,
@@ -216,15 +217,23 @@ impl<'a> Transfer<'a> {
         let mut retries = 0;
         loop {
             match Box::pin(self.client.call_with(operation, body)).await {
-                Err(error)
-                    if matches!(error.exit, UNAVAILABLE | TIMEOUT)
-                        && retries < self.retries_max => {}
+                Err(error) if retries < self.retries_max.min(retries_for(&error)) => {}
                 result => return result,
             }
             self.client.addresses.rotate();
             tokio::time::sleep(BACKOFF.delay(retries)).await;
             retries += 1;
         }
+    }
+}
+
+/// Returns how often a request with this error is worth repeating.
+fn retries_for(error: &CommandError) -> u32 {
+    match error.exit {
+        // Another node can help if this one is stopping, but a freeze outlasts all backoffs.
+        UNAVAILABLE if error.code == Code::Unavailable.as_str() => 1,
+        UNAVAILABLE | TIMEOUT => RETRIES_MAX,
+        _ => 0,
     }
 }
 
@@ -256,6 +265,17 @@ mod tests {
     use model::files::CHUNK_BYTES;
 
     use super::*;
+
+    #[test]
+    fn an_upload_waits_for_a_leader_but_not_for_the_end_of_a_freeze() {
+        for (code, expected) in [("no_quorum", RETRIES_MAX), ("unavailable", 1)] {
+            let error = CommandError {
+                code: code.to_owned(),
+                ..CommandError::unavailable("")
+            };
+            assert_eq!(retries_for(&error), expected, "{code}");
+        }
+    }
 
     #[test]
     fn a_batch_has_a_limited_size_and_number_of_chunks() {

@@ -79,7 +79,7 @@ impl Log {
     }
 
     fn has_whole(&self, digest: Digest) -> bool {
-        let mut inventory = Inventory::of_all_versions(&self.contents, &PLATFORM).unwrap();
+        let mut inventory = Inventory::of_readable_versions(&self.contents, &PLATFORM);
         inventory.add_upload(digest);
         inventory.has_whole(digest).unwrap()
     }
@@ -219,12 +219,34 @@ fn a_list_that_lies_about_a_size_is_not_whole() {
     }
 }
 
+/// A disk that has every chunk.
+struct FullDisk;
+
+impl ReadChunks for FullDisk {
+    fn read(&self, _: &Holder, _: Digest) -> Result<Chunk, ReadError> {
+        Ok(Chunk::new(&b"on the disk"[..]))
+    }
+}
+
+#[test]
+fn a_plan_reads_no_chunk_that_is_only_left_on_the_disk() {
+    let mut log = Log::default();
+    log.upload(&[("a", "text")]);
+    let mut contents = log.contents;
+    contents.set_disk(std::sync::Arc::new(FullDisk));
+    assert!(contents.read_chunk(&PLATFORM, digest(1)).is_ok());
+
+    contents.hide_unowned_chunks(&PLATFORM, [digest(1)]);
+    assert!(contents.read_chunk(&PLATFORM, digest(1)).is_err());
+    assert!(contents.read_chunk(&PLATFORM, Digest::new(b"text")).is_ok());
+}
+
 #[test]
 fn a_chunk_of_several_files_needs_room_once() {
     let mut log = Log::default();
     log.upload(&[("a", "same"), ("b", "same")]);
     log.upload(&[("c", "same")]);
     // Each version also has a root and one part.
-    let inventory = Inventory::of_all_versions(&log.contents, &PLATFORM).unwrap();
+    let inventory = Inventory::of_readable_versions(&log.contents, &PLATFORM);
     assert_eq!(inventory.disk_bytes(), 5 * BLOCK);
 }

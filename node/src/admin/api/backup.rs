@@ -66,6 +66,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let traffic_days = export.days.len();
     let silent_nodes = export.silent.len();
     let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
+    let skipped_chunks = backup.skipped_chunks();
     let content = Content {
         traffic: export,
         state: backup,
@@ -84,7 +85,8 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         .with_header(header::CONTENT_LENGTH, length)
         .with_header("x-phalanx-revision", revision.0)
         .with_header("x-phalanx-traffic-days", traffic_days)
-        .with_header("x-phalanx-silent", silent_nodes);
+        .with_header("x-phalanx-silent", silent_nodes)
+        .with_header("x-phalanx-skipped-chunks", skipped_chunks);
     let reply = with_public_keys(reply, &node.settings.backup_encrypt_to);
     Ok(match base::header_value::from_text(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),

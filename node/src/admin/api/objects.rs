@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod view_tests;
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use gateway_proxy::Catalog;
 use model::{
@@ -39,6 +39,8 @@ endpoints!(list, get, put, delete, apply, export, explain_tcp);
 const DEFAULT_PAGE_SIZE: usize = 1_000;
 /// Maximum number of retries of an apply after a concurrent config change.
 const APPLY_RETRIES_MAX: usize = 4;
+/// Maximum number of versions of files that one request assumes, because each list is read.
+const NEW_VERSIONS_MAX: usize = 1_000;
 /// Time limit for a linearizable read.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -531,7 +533,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     // The text can be large, so free it before the write.
     drop(request.document);
     if !parse_errors.is_empty() {
-        let config = with_versions(config(&node, &call).await?, &call, &request.versions);
+        let config = with_versions(config(&node, &call).await?, &call, &request.versions)?;
         check_owner(&config, &document, &call)?;
         let all_violations = violations::all(&node.catalog, &config, &document, parse_errors);
         return Err(ApiError::violations(all_violations));
@@ -546,7 +548,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
-        let config = with_versions(config, &call, &request.versions);
+        let config = with_versions(config, &call, &request.versions)?;
         check_owner(&config, &document, &call)?;
         let mut change = document.change(&config);
         if request.prune {
@@ -600,14 +602,28 @@ pub(super) fn with_versions(
     mut config: Arc<Config>,
     call: &Context,
     versions: &[PlannedVersion],
-) -> Arc<Config> {
+) -> Result<Arc<Config>, ApiError> {
+    if versions.is_empty() {
+        return Ok(config);
+    }
     let holder = Holder(call.caller.visibility.team().cloned());
+    let contents = &mut Arc::make_mut(&mut config).contents;
+    let digests = versions.iter().map(|version| version.digest);
+    let new = digests
+        .clone()
+        .filter(|digest| !contents.has(&holder, *digest));
+    if new.count() > NEW_VERSIONS_MAX {
+        return Err(ApiError::invalid(format!(
+            "at most {NEW_VERSIONS_MAX} objects may have new files: split the document"
+        )));
+    }
+
+    contents.hide_unowned_chunks(&holder, BTreeSet::from_iter(digests));
     for PlannedVersion { digest, chunks } in versions {
-        let contents = &mut Arc::make_mut(&mut config).contents;
         contents.add_in_memory(&holder, chunks.iter().cloned());
         contents.assume_version(&holder, *digest);
     }
-    config
+    Ok(config)
 }
 
 /// Fails if the document has an object of another owner than the caller acts for.

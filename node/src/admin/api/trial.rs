@@ -148,7 +148,7 @@ async fn config_with(
     document: &str,
     versions: &[PlannedVersion],
 ) -> Result<Config, ApiError> {
-    let current = objects::with_versions(objects::config(node, call).await?, call, versions);
+    let current = objects::with_versions(objects::config(node, call).await?, call, versions)?;
     let (config, uses) =
         apply_document(&node.catalog, &current, &call.caller.visibility, document)?;
     record::record(

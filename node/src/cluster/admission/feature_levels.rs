@@ -27,9 +27,9 @@ fn passes_looser_check(op: &Op) -> bool {
     };
     match kind {
         Kind::Sink => {
-            let problem = ProblemKind::UnsafeTraffic.as_str();
-            serde_json::from_slice::<Sink>(doc)
-                .is_ok_and(|sink| sink.ignore.iter().any(|ignored| ignored == problem))
+            let new = [ProblemKind::UnsafeTraffic, ProblemKind::FilesDamaged];
+            let is_new = |ignored: &String| new.iter().any(|kind| ignored == kind.as_str());
+            serde_json::from_slice::<Sink>(doc).is_ok_and(|sink| sink.ignore.iter().any(is_new))
         }
         Kind::Policy => serde_json::from_slice::<Value>(doc)
             .is_ok_and(|policy| names_authorization(&policy["in"])),
@@ -133,9 +133,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_needs_level_4_only_to_ignore_unsafe_traffic() {
+    fn a_webhook_needs_level_4_only_to_ignore_a_new_problem() {
         let marks = Marks::new(&[]);
-        for (ignore, level) in [("FewFiles", 3), ("UnsafeTraffic", 4)] {
+        for (ignore, level) in [("FewFiles", 3), ("UnsafeTraffic", 4), ("FilesDamaged", 4)] {
             let sink = json!({"type": "webhook", "upstream": "u", "ignore": ["DiskSlow", ignore]});
             let put = Op::Put {
                 kind: Kind::Sink,

@@ -17,7 +17,7 @@ use phalanx_tests::{
     member::is_whole,
     until_true,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 const HOST: &str = "docs.example";
 const SECRET: &str = "contents-that-no-file-may-reveal";
@@ -141,6 +141,52 @@ fn a_site_with_a_damaged_list_reopens_after_the_repair() {
         let headers = [("host", HOST), ("accept", "text/html")];
         http::get(node.proxy, "/cart", &headers).is_ok_and(|answer| answer.status == 200)
     });
+}
+
+/// Returns the problem that the doctor has found in the files of the site.
+fn find_damage(node: &Node) -> Option<Value> {
+    let report = node.admin.must("GET", "/v1/problems", &Value::Null);
+    let mut problems = report["problems"].as_array().unwrap().iter();
+    let found = problems.find(|found| found["problem"] == "FilesDamaged")?;
+    assert_eq!(found["subject"], "sites.docs");
+    Some(found.clone())
+}
+
+#[test]
+fn a_lost_chunk_stops_no_backup_is_reported_after_a_join_and_is_healed_by_an_upload() {
+    let dir = tempfile::tempdir().unwrap();
+    let gwctl = Gwctl::new(dir.path());
+    let folder = dir.path().join("public");
+    write_file(&folder.join("index.html"), "home");
+    write_file(&folder.join("secret.bin"), SECRET);
+    let first = Cluster::form(1);
+    publish(&gwctl, &first.nodes[0], &folder);
+    for chunk in revealing(&first.nodes[0].data.join("files")) {
+        fs::write(chunk, "damaged").unwrap();
+    }
+
+    let backup = dir.path().join("backup");
+    let command = format!("cluster backup --no-encryption {}", backup.display());
+    let ran = gwctl.run(&on_socket(&first.nodes[0], &command));
+    assert!(ran.code == 0 && ran.err.contains("damaged"), "{ran:?}");
+    drop(first);
+
+    // No request reads the chunk, so both nodes must notice by themselves that they lack it.
+    let mut cluster = Cluster::restored(&backup);
+    until_true("the restored node leads", || cluster.admin(0).is_ready());
+    cluster.join();
+    until_true("both nodes report the site", || {
+        let found = find_damage(&cluster.nodes[0]);
+        found.is_some_and(|found| found["nodes"].as_array().unwrap().len() == 2)
+    });
+
+    gwctl.must(&site_set(&cluster.nodes[0], &folder));
+    until_true("the problem is gone", || {
+        find_damage(&cluster.nodes[0]).is_none()
+    });
+    for node in &cluster.nodes {
+        wait_until_served(node, &folder);
+    }
 }
 
 /// Begins to upload the folder through the leader, and kills the leader when some chunks have

@@ -128,6 +128,9 @@ pub(super) struct Source<'s> {
 impl Source<'_> {
     /// Returns a chunk, which has exactly this size.
     pub(super) async fn chunk(self, digest: Digest, bytes: u64) -> Result<Bytes, ErrorResponse> {
+        if self.contents.is_hidden(self.holder, digest) {
+            return Err(unreadable());
+        }
         let key = self.key(digest, bytes, Encoding::Identity);
         if let Some(cached) = CHUNKS.get(&key) {
             return Ok(cached);
@@ -154,6 +157,10 @@ impl Source<'_> {
         file: &SiteFile,
         encoding: Encoding,
     ) -> Result<Bytes, ErrorResponse> {
+        let mut chunks = file.listed.chunks.iter();
+        if chunks.any(|digest| self.contents.is_hidden(self.holder, *digest)) {
+            return Err(unreadable());
+        }
         let key = self.key(file.representation().digest, file.listed.bytes, encoding);
         if let Some(cached) = COMPRESSED.get(&key) {
             return Ok(cached);
