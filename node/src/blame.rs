@@ -37,7 +37,7 @@ pub(crate) struct Sides {
     pub(crate) before: Config,
     pub(crate) after: Config,
     /// The time of the revision, in seconds since the Unix epoch.
-    pub(crate) at_s: u64,
+    at_s: u64,
 }
 
 impl Sides {
@@ -75,9 +75,9 @@ impl Sides {
         Some(sides)
     }
 
-    /// Returns the moves among these requests, which have come since the revision. This compiles
-    /// the changed routes, so it blocks.
-    pub(crate) fn find_moves(&self, node: &Node, requests: &[RecentRequest]) -> Moves {
+    /// Returns the moves among those of the recent requests that have come since the revision. This
+    /// compiles the changed routes, so it blocks.
+    pub(crate) fn find_moves(&self, node: &Node, requests: Vec<RecentRequest>) -> Moves {
         let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
             return Moves::default();
         };
@@ -85,7 +85,8 @@ impl Sides {
         if requests.is_empty() || compiled.config().held_back.is_some() {
             return Moves::default();
         }
-        let reroutes = gateway_check::reroutes(&compiled, &self.before, &self.after, requests);
+        let versions = [&self.before, &self.after];
+        let reroutes = gateway_check::reroutes_since(&compiled, versions, requests, self.at_s);
         Moves::new(&reroutes)
     }
 }

@@ -4,10 +4,10 @@
 mod mismatches;
 mod stand_ins;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
-use gateway_routes::{CompiledConfig, teams::visible_name};
+use gateway_routes::{CompiledConfig, Matched, teams::visible_name};
 use model::{
     Config, Name, Op, Visibility,
     api::{LossKind, Reroute, Unprotected},
@@ -75,8 +75,8 @@ pub fn effects(
     effects
 }
 
-/// Returns those of the requests since a change that have got another route by it. The
-/// cost follows the requests, and the routes that differ from the compiled config.
+/// Returns the requests that have different routes before and after a change. The cost follows the
+/// requests, and the routes that differ from the compiled config.
 pub fn reroutes(
     compiled: &CompiledConfig,
     before: &Config,
@@ -93,6 +93,23 @@ pub fn reroutes(
     )
     .into_effects()
     .reroutes
+}
+
+/// Returns the requests that a change has moved since it was made, at this second since the Unix
+/// epoch. A move that is only possible does not count if its old route was idle.
+pub fn reroutes_since(
+    compiled: &CompiledConfig,
+    [before, after]: [&Config; 2],
+    mut requests: Vec<RecentRequest>,
+    start_s: u64,
+) -> Vec<Reroute> {
+    let counted = requests.iter().filter(|request| request.weight() > 0.0);
+    let in_use = BTreeSet::from_iter(counted.map(|request| request.route().cloned()));
+    requests.retain(|request| request.is_since(start_s));
+
+    let mut moves = reroutes(compiled, before, after, &requests);
+    moves.retain(|moved| !moved.is_upper_bound || in_use.contains(&moved.from));
+    moves
 }
 
 /// The differences between two configs, by old and new route.
@@ -135,14 +152,37 @@ impl<'s> Report<'s> {
                     variant.with_head(|head| old.is_visible(head, visibility)) == Some(true)
                 });
             }
-            if !variants.is_empty() {
-                report.sampled_weight += request.weight();
-            }
+            let Some(likeliest) = variants.first() else {
+                continue;
+            };
+
+            report.sampled_weight += request.weight();
+            likeliest.with_head(|head| report.add_mismatch(configs, head, request));
             for variant in &variants {
                 variant.with_head(|head| report.compare(configs, views, head, request, is_certain));
             }
         }
         report
+    }
+
+    /// False for a team if the route of another owner may have served the request.
+    fn is_shown(&self, routes: [Option<Matched<'_>>; 2]) -> bool {
+        let mut routes = routes.iter().flatten();
+        routes.all(|matched| self.visibility.includes(matched.route.name.as_str()))
+    }
+
+    fn add_mismatch(
+        &mut self,
+        configs: [&CompiledConfig; 2],
+        head: &Head<'_>,
+        request: &RecentRequest,
+    ) {
+        if self.mismatches.is_some()
+            && self.is_shown(configs.map(|config| config.matched(head)))
+            && let Some(mismatches) = &mut self.mismatches
+        {
+            mismatches.add(head, request);
+        }
     }
 
     /// Compares the routes of `head`. Unless it `is_certain`, the request may have been another.
@@ -155,28 +195,20 @@ impl<'s> Report<'s> {
         is_certain: bool,
     ) {
         let routes = configs.map(|config| config.matched(head));
-        let names = routes.map(|matched| Some(&matched?.route.name));
-        // A team gets no real requests that the route of another owner may have served.
-        let is_shown = names
-            .iter()
-            .flatten()
-            .all(|name| self.visibility.includes(name.as_str()));
+        let is_shown = self.is_shown(routes);
         let sample = Sample { request, is_shown };
-        let [from, to] = names.map(|name| Some(visible_name(name?, self.visibility)));
+
+        let [from, to] =
+            routes.map(|matched| Some(visible_name(&matched?.route.name, self.visibility)));
         if from != to {
             let tally = self.rerouted.entry((from, to)).or_default();
             tally.add(sample);
             tally.is_upper_bound |= !is_certain;
         }
-        if !is_certain {
-            // The search finds the losses of such requests too, without a share.
-            return;
-        }
 
-        if is_shown && let Some(mismatches) = &mut self.mismatches {
-            mismatches.add(head, request);
-        }
-        if let Some([old, new]) = views
+        // The search finds the losses of uncertain requests too, without a share.
+        if is_certain
+            && let Some([old, new]) = views
             && let [Some(from), Some(to)] = routes
             && let Some(mut loss) = old
                 .routed(head.host, from)

@@ -22,7 +22,7 @@ mod protection;
 mod search;
 mod warnings;
 
-pub use effects::{Effects, effects, reroutes};
+pub use effects::{Effects, effects, reroutes, reroutes_since};
 pub use errors::{Input, certificates::certificate_warnings, check, check_applied};
 pub use gate::{Write, gate};
 pub use protection::losses::unprotected;

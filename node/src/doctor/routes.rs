@@ -132,8 +132,8 @@ impl Observer for LocalNode {
         let Some(sides) = Sides::new(&self.past, revision) else {
             return Moves::default();
         };
-        let requests = self.node.traffic.samples.requests_since(sides.at_s);
-        sides.find_moves(&self.node, &requests)
+        let requests = self.node.traffic.samples.whole_requests();
+        sides.find_moves(&self.node, requests)
     }
 
     fn is_undone(&self, revision: Revision) -> bool {

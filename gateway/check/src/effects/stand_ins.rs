@@ -9,7 +9,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use gateway_core::observe::samples::RecentRequest;
+use gateway_core::observe::samples::{MatchedNames, RecentRequest};
 use gateway_routes::CompiledConfig;
 use model::{Config, Name, route::Match};
 
@@ -23,10 +23,12 @@ pub(super) struct StandIns<'c> {
     served_by: &'c CompiledConfig,
     /// The old and the new config.
     versions: [&'c CompiledConfig; 2],
-    /// The matches with conditions of the routes that have changed, in both versions.
-    changed: Option<Vec<&'c Match>>,
-    /// The values to try, by the route that has served a request.
-    values: BTreeMap<Option<Name>, Vec<ConditionValues>>,
+    /// The conditions of the changed routes, by the names whose values a request lacks.
+    changed: BTreeMap<MatchedNames, Vec<Match>>,
+    /// The values to try, by these names and by the route that has served the request.
+    values: BTreeMap<(MatchedNames, Option<Name>), Vec<ConditionValues>>,
+    /// The work of all searches for values.
+    steps: usize,
 }
 
 impl<'c> StandIns<'c> {
@@ -34,32 +36,35 @@ impl<'c> StandIns<'c> {
         Self {
             served_by,
             versions,
-            changed: None,
+            changed: BTreeMap::new(),
             values: BTreeMap::new(),
+            steps: 0,
         }
     }
 
-    /// Returns what the request may have been, once for each pair of an old and a new route.
+    /// Returns what the request may have been, once for each pair of an old and a new route. A
+    /// variant that keeps its route comes first.
     pub(super) fn variants<'r>(
         &mut self,
         request: &'r RecentRequest,
     ) -> Vec<Cow<'r, RecentRequest>> {
         let unchanged = Cow::Borrowed(request);
-        if !request.lacks_values() {
+        let names = request.names_without_values();
+        if names == MatchedNames::default() {
             return vec![unchanged];
         }
 
         let served_by = self.served_by;
         let versions = self.versions;
         let filled = self
-            .values_for(request.route())
+            .values_for(&names, request.route())
             .iter()
             .filter_map(|values| request.with_values(&values.headers, &values.query));
         let mut by_routes = BTreeMap::new();
         for variant in filled.map(Cow::Owned).chain([unchanged.clone()]) {
             if route_in(served_by, &variant).as_ref() == request.route() {
-                let routes = versions.map(|config| route_in(config, &variant));
-                by_routes.entry(routes).or_insert(variant);
+                let [from, to] = versions.map(|config| route_in(config, &variant));
+                by_routes.entry((from != to, from, to)).or_insert(variant);
             }
         }
 
@@ -70,24 +75,29 @@ impl<'c> StandIns<'c> {
         by_routes.into_values().collect()
     }
 
-    fn values_for(&mut self, route: Option<&Name>) -> &[ConditionValues] {
+    fn values_for(&mut self, names: &MatchedNames, route: Option<&Name>) -> &[ConditionValues] {
         let [before, after] = self.versions.map(CompiledConfig::config);
         let changed = self
             .changed
-            .get_or_insert_with(|| changed_matches(before, after));
+            .entry(names.clone())
+            .or_insert_with(|| changed_conditions(before, after, names));
         let served = route.and_then(|name| self.served_by.config().routes.get(name));
 
-        self.values.entry(route.cloned()).or_insert_with(|| {
-            let any = Match::default();
+        let key = (names.clone(), route.cloned());
+        self.values.entry(key).or_insert_with(|| {
             let matches = served.map_or_default(|route| route.spec.matches.as_slice());
-            let mut own = Vec::from_iter(matches.iter().filter(|spec| has_conditions(spec)));
-            if own.is_empty() || own.len() < matches.len() {
-                own.push(&any);
+            let mut own = Vec::from_iter(matches.iter().map(|spec| names.select(spec)));
+            if own.is_empty() {
+                own.push(Match::default());
             }
+            own.dedup();
 
-            let parts = distinguish(&own, changed);
-            let all = own.iter().chain(changed.iter()).copied().chain(&parts);
-            all.filter_map(meet_conditions).collect()
+            let mut all = distinguish(&own, changed, &mut self.steps);
+            // The search has limits. A route that takes any value may have taken each of these.
+            if own.contains(&Match::default()) {
+                all.extend_from_slice(changed);
+            }
+            own.iter().chain(&all).filter_map(meet_conditions).collect()
         })
     }
 }
@@ -96,27 +106,23 @@ fn route_in(config: &CompiledConfig, request: &RecentRequest) -> Option<Name> {
     request.with_head(|head| Some(config.matched(head)?.route.name.clone()))?
 }
 
-fn has_conditions(spec: &Match) -> bool {
-    !spec.headers.is_empty() || !spec.query.is_empty()
-}
-
-fn changed_matches<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Match> {
-    let mut matches = Vec::new();
+/// Returns the old and the new conditions for these names, of the routes whose matches differ.
+fn changed_conditions(before: &Config, after: &Config, names: &MatchedNames) -> Vec<Match> {
+    let mut conditions = Vec::new();
     for (config, other) in [(before, after), (after, before)] {
         for (name, route) in &config.routes {
             let is_unchanged = other.routes.get(name).is_some_and(|other| {
                 other.spec.matches == route.spec.matches && other.spec.hosts == route.spec.hosts
             });
-            if !is_unchanged {
-                matches.extend(
-                    route
-                        .spec
-                        .matches
-                        .iter()
-                        .filter(|spec| has_conditions(spec)),
-                );
+            if is_unchanged {
+                continue;
+            }
+            for selected in route.spec.matches.iter().map(|spec| names.select(spec)) {
+                if selected != Match::default() && !conditions.contains(&selected) {
+                    conditions.push(selected);
+                }
             }
         }
     }
-    matches
+    conditions
 }

@@ -171,6 +171,61 @@ fn a_plan_counts_the_moves_that_depend_on_a_value_that_samples_lack() {
     assert_eq!(plan(&widened, None), ["none gold?"]);
 }
 
+/// Returns a sample that has had an `api-key` and this route, at this second.
+fn with_credential(path: &str, route: &str, at_s: u64) -> RecentRequest {
+    let sample = json!({
+        "method": "GET", "host": "h", "path": path, "route": route, "at_s": at_s, "query": "",
+        "headers": [["api-key", ""]], "listener": "proxy", "port": 80, "is_trusted": false,
+        "weight": 1.0,
+    });
+    serde_json::from_value(sample).unwrap()
+}
+
+fn route_for_credential(path: &str, regex: &str) -> Value {
+    let matches = json!([{"path": {"prefix": path}, "headers": {"Api-Key": {"regex": regex}}}]);
+    json!({"match": matches, "respond": {"status": 200}})
+}
+
+#[test]
+fn a_plan_sees_the_same_narrowing_on_two_routes() {
+    let [before, after] = ["gold-[a-z]+", "gold-[a-m]+"].map(|regex| {
+        let [a, b] = ["/a", "/b"].map(|path| route_for_credential(path, regex));
+        json!({"routes": {"a": a, "b": b}})
+    });
+    let (before, _) = apply(&Config::default(), &before);
+    let (after, _) = apply(&before, &after);
+    let compiled = CompiledConfig::new(policies_standard::standard());
+    let compiled = compiled.install(&before).unwrap();
+
+    let samples = [with_credential("/a", "a", 1), with_credential("/b", "b", 1)];
+    let found = reroutes(&compiled, &before, &after, &samples);
+    let sources = Vec::from_iter(
+        found
+            .iter()
+            .map(|moved| moved.from.as_ref().unwrap().as_str()),
+    );
+    assert_eq!(sources, ["a", "b"]);
+}
+
+#[test]
+fn the_deletion_of_an_idle_route_for_a_credential_has_moved_nothing() {
+    let api = json!({"respond": {"status": 200}});
+    let routes = json!({"api": api, "legacy": route_for_credential("/", "old-.+")});
+    let (before, _) = apply(&Config::default(), &json!({"routes": routes}));
+    let (after, _) = apply(&before, &json!({"routes": {"api": api}}));
+    let compiled = CompiledConfig::new(policies_standard::standard());
+    let compiled = compiled.install(&after).unwrap();
+
+    for (earlier_route, moves) in [("api", 0), ("legacy", 1)] {
+        let samples = vec![
+            with_credential("/", earlier_route, 9),
+            with_credential("/", "api", 10),
+        ];
+        let found = reroutes_since(&compiled, [&before, &after], samples, 10);
+        assert_eq!(found.len(), moves, "{earlier_route}");
+    }
+}
+
 #[test]
 fn requests_are_seen_to_have_left_a_route_for_a_value_that_samples_lack() {
     const OTHER: (&str, &str) = ("other", "other");

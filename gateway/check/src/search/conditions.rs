@@ -8,9 +8,11 @@ use model::route::{Match, ValueMatch};
 use super::Search;
 use crate::search::path_search::{Spelling, TooComplex, find_value};
 
-/// [`distinguish`] stops when it has this many parts, or after this many steps of automata.
+/// [`distinguish`] stops when it has this many parts, or when its caller has spent these steps.
 const PARTS_MAX: usize = 64;
 const STEPS_MAX: usize = 4_000_000;
+/// The cost of a search, besides its transitions.
+const STEPS_PER_PART: usize = 200;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Field<'m> {
@@ -75,6 +77,14 @@ impl<'m> Conditions<'m> {
         }
     }
 
+    /// True if a request must already miss a condition of `other`.
+    fn misses(&self, other: &'m Match) -> bool {
+        fields(other).any(|(field, condition)| {
+            let known = self.0.get(&field);
+            known.is_some_and(|known| known.missed.contains(&condition))
+        })
+    }
+
     /// Returns each way in which a request could also miss `other`.
     pub(super) fn missing(&self, other: &'m Match) -> Vec<Self> {
         let mut variants = Vec::new();
@@ -111,9 +121,8 @@ impl<'m> Conditions<'m> {
 
 /// Splits the values that `matches` accept into parts that `others` treat differently. Returns a
 /// match with exact values for each part.
-pub(crate) fn distinguish(matches: &[&Match], others: &[&Match]) -> Vec<Match> {
+pub(crate) fn distinguish(matches: &[Match], others: &[Match], steps: &mut usize) -> Vec<Match> {
     let search = Search::new(&[], 0);
-    let mut steps = 0;
     let mut parts = Vec::from_iter(matches.iter().map(|spec| Conditions::meeting(&[spec])));
     let mut solutions = Vec::new();
 
@@ -123,18 +132,21 @@ pub(crate) fn distinguish(matches: &[&Match], others: &[&Match]) -> Vec<Match> {
         }
         let mut smaller = Vec::new();
         for mut part in parts {
-            smaller.extend(part.missing(other));
-            part.meet(other);
+            if !part.misses(other) {
+                smaller.extend(part.missing(other));
+                part.meet(other);
+            }
             smaller.push(part);
         }
 
         parts = Vec::new();
         let mut found = Vec::new();
         for part in smaller {
-            if steps > STEPS_MAX {
+            *steps += STEPS_PER_PART;
+            if *steps > STEPS_MAX {
                 return solutions;
             }
-            if let Ok(Some(solution)) = part.solve(&search, &mut steps) {
+            if let Ok(Some(solution)) = part.solve(&search, steps) {
                 parts.push(part);
                 found.push(solution);
             }

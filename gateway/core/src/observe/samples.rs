@@ -83,14 +83,12 @@ impl Samples {
             .collect()
     }
 
-    /// Returns the whole copies of the requests since this second since the Unix epoch, without
-    /// weights. They must not leave the node.
-    pub fn requests_since(&self, start_s: u64) -> Vec<RecentRequest> {
+    /// Returns the whole copies of the recent requests. They must not leave the node.
+    pub fn whole_requests(&self) -> Vec<RecentRequest> {
         let requests = self.store.lock().recent.list(Timestamp::now().as_secs());
         requests
             .iter()
-            .filter(|(request, _)| request.is_since(start_s))
-            .map(|(request, _)| RecentRequest::clone(request))
+            .map(|(request, weight)| request.with_weight(*weight))
             .collect()
     }
 }

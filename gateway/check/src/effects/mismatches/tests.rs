@@ -55,7 +55,8 @@ fn warnings_for(
         let (method, url) = request.split_once(' ').unwrap();
         let (host, path) = url.split_at(url.find('/').unwrap());
         let sample = json!({
-            "method": method, "host": host, "path": path, "query": "", "headers": [],
+            "method": method, "host": host, "path": path, "query": "",
+            "headers": [["api-key", ""]], "route": "shop",
             "listener": "proxy", "port": 80, "is_trusted": false, "weight": weight,
         });
         samples.push(serde_json::from_value(sample).unwrap());
@@ -198,4 +199,18 @@ fn a_removed_grpc_method_is_named_in_both_protocols() {
         warnings(&config, &[new], &requests),
         expected.map(|start| format!("{start} of recent requests, which policy json would refuse"))
     );
+}
+
+#[test]
+fn a_request_counts_once_although_its_credential_may_give_it_another_route() {
+    let mut config = shop(&["contract"]);
+    let schema = openapi(&mut config, "shop", json!({"/orders": {"post": {}}}));
+    let matches = json!([{"headers": {"api-key": {"regex": "beta-.+"}}}]);
+    let beta = json!({"hosts": ["h"], "match": matches, "respond": {"status": 200}});
+    let ops = [schema, put(Kind::Route, "beta", &beta)];
+
+    let requests = [("GET h/api/orders", 1.0), ("POST h/api/orders", 4.0)];
+    let expected = "GET h/api/orders is removed: 20 % of recent requests, which policy contract \
+                    would refuse";
+    assert_eq!(warnings(&config, &ops, &requests), [expected]);
 }

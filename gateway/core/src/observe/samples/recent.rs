@@ -11,7 +11,11 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use model::{Config, Name, credential::is_credential, route::Listener};
+use model::{
+    Config, Name,
+    credential::is_credential,
+    route::{Listener, Match},
+};
 use serde::{Deserialize, Serialize};
 use traffic::path_shape;
 
@@ -57,7 +61,7 @@ pub struct RecentRequest {
 }
 
 /// The names of the headers and query parameters that routes have conditions for.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MatchedNames {
     headers: BTreeSet<String>,
     parameters: BTreeSet<String>,
@@ -76,6 +80,22 @@ impl MatchedNames {
             names.parameters.extend(matcher.query.keys().cloned());
         }
         names
+    }
+
+    /// Returns a match with only the conditions of `spec` for these names.
+    pub fn select(&self, spec: &Match) -> Match {
+        let mut selected = Match {
+            headers: spec.headers.clone(),
+            query: spec.query.clone(),
+            ..Match::default()
+        };
+        selected
+            .headers
+            .retain(|name, _| self.headers.contains(&name.to_ascii_lowercase()));
+        selected
+            .query
+            .retain(|name, _| self.parameters.contains(name));
+        selected
     }
 }
 
@@ -180,10 +200,16 @@ impl RecentRequest {
         self.route.as_ref()
     }
 
-    /// True if a header or query parameter has no value, because it may have been left out.
-    pub fn lacks_values(&self) -> bool {
-        self.headers.iter().any(|(_, value)| value.is_empty())
-            || self.query.split('&').any(is_name_only)
+    /// Returns the headers and query parameters without a value, which may have been left out.
+    pub fn names_without_values(&self) -> MatchedNames {
+        let headers = self.headers.iter().filter(|(_, value)| value.is_empty());
+        let parameters = self.query.split('&').filter(|pair| is_name_only(pair));
+        MatchedNames {
+            headers: headers.map(|(name, _)| name.clone()).collect(),
+            parameters: parameters
+                .map(|pair| query_edit::name(pair).into_owned())
+                .collect(),
+        }
     }
 
     /// Returns the request with these values where it has none, or `None` if that changes nothing.
@@ -211,12 +237,16 @@ impl RecentRequest {
         (request != *self).then_some(request)
     }
 
-    /// Returns the request with only these headers and query parameters, and with this weight.
-    pub(super) fn filtered(&self, names: &MatchedNames, weight: f64) -> Self {
-        let mut request = Self {
+    pub(super) fn with_weight(&self, weight: f64) -> Self {
+        Self {
             weight,
             ..self.clone()
-        };
+        }
+    }
+
+    /// Returns the request with only these headers and query parameters, and with this weight.
+    pub(super) fn filtered(&self, names: &MatchedNames, weight: f64) -> Self {
+        let mut request = self.with_weight(weight);
         request
             .headers
             .retain(|(name, _)| names.headers.contains(name));

@@ -292,11 +292,10 @@ async fn find_moves(
         .ask_except(&query, ANSWER_TIMEOUT, silent)
         .await
         .answers;
-    let mut requests: Vec<_> = answers.into_values().flatten().collect();
-    requests.retain(|request| request.is_since(sides.at_s));
+    let requests = answers.into_values().flatten().collect();
 
     let node = node.clone();
-    let finding = panics::spawn_blocking(move || sides.find_moves(&node, &requests));
+    let finding = panics::spawn_blocking(move || sides.find_moves(&node, requests));
     finding.await.ok()
 }
 
