@@ -380,6 +380,17 @@ impl Change {
         objects.any(|object| other.objects.contains_key(object))
     }
 
+    /// True if this change has made all edits of an `earlier` one again, so that was undone.
+    pub(crate) fn repeats(&self, earlier: &Self) -> bool {
+        self.revision > earlier.revision
+            && !earlier.objects.is_empty()
+            && earlier.objects.iter().all(|(object, first)| {
+                // A kind without a history has no versions to compare.
+                let again = self.objects.get(object);
+                again.is_some_and(|again| again.new == first.new && again.new != again.old)
+            })
+    }
+
     /// True if the router has changed, so that it is worth asking it for the [`Moves`].
     pub fn affects_routing(&self) -> bool {
         // The host prefixes of a team decide which requests its routes get.

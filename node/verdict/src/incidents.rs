@@ -26,6 +26,8 @@
 //! - An incident describes the present failure. A worse symptom replaces it, and so do refusals
 //!   that leave neither errors nor successes. If only the failure changes, its cause is searched
 //!   again.
+//! - After the revert of its revision, a few successes end an incident. If the change is repeated
+//!   before that, the incident blames the repetition.
 //! - An incident ends with successes, with `gwctl doctor --accept`, or when its bad responses are
 //!   gone. If these return while it is listed, it opens again. Time alone ends none: after an hour,
 //!   clients are still locked out.
@@ -54,7 +56,7 @@ use traffic::{History, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
 
 use self::{causes::Case, changes::RecentChange};
 pub use self::{changes::Analyses, group::RouteGroup, incident::Incident};
-use crate::{Change, Moves};
+use crate::{Change, Moves, has_enough_slices};
 
 /// The maximum number of routes that are judged at once, and of incidents.
 pub const ROUTES_MAX: usize = 300;
@@ -343,9 +345,9 @@ impl Incidents {
         let has_incident = self
             .0
             .iter()
-            .filter(|incident| incident.blames(revision))
+            .filter(|incident| incident.blames_edits_of(&recent.change))
             .any(|incident| incident.stands_for_change() || case.observer.is_undone(revision));
-        if has_incident {
+        if has_incident || self.has_later_incident(recent, group) {
             return;
         }
 
@@ -376,6 +378,25 @@ impl Incidents {
             incident.check_canary(case.observer.config(), route);
         }
         self.0.push(incident);
+    }
+
+    /// True if a later revision has harmed an end of the group's moves, after there was time to
+    /// judge them. The sum has the later harm with that route, and lacks successes without it.
+    fn has_later_incident(&self, recent: &RecentChange, group: &RouteGroup) -> bool {
+        let Change {
+            revision, moves, ..
+        } = &*recent.change;
+        let is_end_of_move = |route: &String| {
+            group.all_routes().any(|own| own == route)
+                && (moves.is_source(route) || moves.is_receiver(route))
+        };
+
+        self.0.iter().any(|incident| {
+            let blamed = incident.change.as_ref();
+            blamed.is_some_and(|blamed| blamed.revision > *revision)
+                && has_enough_slices(recent.at_s, incident.regression.since.as_secs())
+                && incident.group.all_routes().any(is_end_of_move)
+        })
     }
 
     /// Returns the group without the routes whose open incident blames a revision, or that have had

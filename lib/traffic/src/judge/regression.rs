@@ -37,6 +37,8 @@ const WINDOWS: [Window; 3] = [
 ];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
+/// The threshold for a recovery that is expected, because the cause has been removed.
+const Z_SCORE_AFTER_REPAIR: f64 = 2.0;
 /// Look-back lengths for measuring the current share, in slices. The shortest length that contains
 /// enough requests is used.
 const SHARE_SLICES: [usize; 5] = [3, 4, 6, 9, 27];
@@ -222,19 +224,38 @@ impl Regression {
         }
     }
 
-    /// Returns the end of the last bad slice, if the traffic has recovered: its share is back
-    /// within the symptom's margin or a tenth of the rise, and is significantly below the peak.
-    fn find_end(&self, affected: &Responses) -> Option<Timestamp> {
+    /// Ends the regression if the traffic has been healthy since its cause was removed. One slice
+    /// can be enough.
+    pub fn end_if_repaired(&mut self, series: &Responses, repaired_at: Timestamp, now: Timestamp) {
+        let times_s = slice_start_s(repaired_at)..slice_start_s(now);
+        let since_repair = self.harm.select(series).during_s(&times_s);
+        if self.is_recovered(&since_repair, Z_SCORE_AFTER_REPAIR) {
+            self.ended_at.get_or_insert(repaired_at);
+        }
+    }
+
+    /// The share below which traffic is healthy: within the symptom's margin, or a tenth of the
+    /// rise.
+    fn healthy_limit(&self) -> f64 {
         let Harm { symptom, usual, .. } = self.harm;
-        let limit = usual + symptom.margin(usual).max((self.peak() - usual) / 10.0);
-        let is_recovered = |count| {
-            let recent = affected.last(count).sum().proportion(symptom);
-            recent.share() < limit && self.worst.z_score_above(recent) >= Z_SCORE_MIN
-        };
+        usual + symptom.margin(usual).max((self.peak() - usual) / 10.0)
+    }
+
+    /// True if these responses are healthy, and their share is significantly below the peak.
+    fn is_recovered(&self, responses: &Responses, z_score_min: f64) -> bool {
+        let recent = responses.sum().proportion(self.harm.symptom);
+        recent.share() < self.healthy_limit() && self.worst.z_score_above(recent) >= z_score_min
+    }
+
+    /// Returns the end of the last bad slice, if the traffic has recovered.
+    fn find_end(&self, affected: &Responses) -> Option<Timestamp> {
+        let is_recovered = |count| self.is_recovered(&affected.last(count), Z_SCORE_MIN);
         if !RECOVERY_SLICES.into_iter().any(is_recovered) {
             return None;
         }
 
+        let symptom = self.harm.symptom;
+        let limit = self.healthy_limit();
         let slices = affected.slices();
         let last_bad = slices
             .iter()

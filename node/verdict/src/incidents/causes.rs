@@ -103,7 +103,7 @@ impl<O: Observer> Case<'_, O> {
     }
 
     /// Returns the harm that a change has caused in a group, as its guard would judge it. The
-    /// `excluded` times are no part of the baseline.
+    /// `excluded` times are no part of the baseline. The shares count all requests of the group.
     pub(super) fn find_caused_harm(
         &self,
         recent: &RecentChange,
@@ -136,6 +136,7 @@ impl<O: Observer> Case<'_, O> {
         let exceeds_moves = group.receivers.contains(route)
             && harm.failure.upstream.is_some()
             && harm.share - harm.usual > moved_share * ATTEMPTS_MAX;
+        let harm = measurement.among_all_requests(harm);
         let is_caused = !exceeds_moves && !self.is_from_later_change(recent, route, &harm, &series);
         is_caused.then_some(harm)
     }
@@ -214,6 +215,12 @@ impl<O: Observer> Case<'_, O> {
             .filter(|(at_s, _)| has_begun_at(Timestamp::from_secs(*at_s)))
             .filter_map(|(_, revision)| self.change(revision))
             .any(|later| later.can_cause(observer.config(), observer.catalog(), route, harm))
+    }
+
+    /// Returns the newest recent change that has repeated this one.
+    pub(super) fn find_repetition(&self, earlier: &Change) -> Option<Arc<Change>> {
+        let mut changes = self.survey.changes.iter().map(|recent| &recent.change);
+        changes.find(|change| change.repeats(earlier)).cloned()
     }
 
     /// True if a revision after this one has moved requests to any of these receivers.

@@ -63,6 +63,8 @@ pub struct Incident {
     harmed_at: Timestamp,
     /// True if the incident has ended without successes. Its clients may only pause.
     is_gone: bool,
+    /// When the blamed revision was first seen to be undone.
+    undone_at: Option<Timestamp>,
 }
 
 impl Incident {
@@ -93,6 +95,7 @@ impl Incident {
             measured_s: now_s,
             harmed_at: Timestamp::from_secs(now_s),
             is_gone: false,
+            undone_at: None,
         };
         incident.measure(nodes, now_s);
         incident
@@ -113,6 +116,12 @@ impl Incident {
         self.change
             .as_ref()
             .is_some_and(|change| change.revision == revision)
+    }
+
+    /// True if this change is the cause, or a revision that has repeated it.
+    pub(super) fn blames_edits_of(&self, change: &Change) -> bool {
+        let blamed = self.change.as_ref();
+        self.blames(change.revision) || blamed.is_some_and(|blamed| blamed.repeats(change))
     }
 
     /// Returns the routes of the group, and the routes whose requests the blamed change has sent
@@ -175,6 +184,7 @@ impl Incident {
         let earlier = self.harm().failure.clone();
         let series = self.group.add_up(case.nodes.values());
         self.regression.update(&series, now);
+        self.follow_revert(case, &series, now);
         self.end_if_gone(&series, now);
         self.exclude_from_baselines(case.observer, now);
 
@@ -185,6 +195,28 @@ impl Incident {
             && failure.policy == earlier.policy;
         if !is_same && self.is_open() {
             self.explain_new_failure(case, &series);
+        }
+    }
+
+    /// Ends an open incident if the revert of its revision has helped, so that the next revision is
+    /// judged by itself. If the change is repeated before that shows, blames the repetition.
+    fn follow_revert(
+        &mut self,
+        case: &Case<'_, impl Observer>,
+        series: &Responses,
+        now: Timestamp,
+    ) {
+        let Some(change) = self.change.clone().filter(|_| self.is_open()) else {
+            return;
+        };
+
+        if let Some(repetition) = case.find_repetition(&change) {
+            self.change = Some(repetition);
+            self.undone_at = None;
+        } else if let Some(undone_at) = self.undone_at {
+            self.regression.end_if_repaired(series, undone_at, now);
+        } else if case.observer.is_undone(change.revision) {
+            self.undone_at = Some(now);
         }
     }
 
@@ -233,6 +265,7 @@ impl Incident {
         latest.since = latest.failure_since(series).unwrap_or(latest.since);
         if let Some(change) = case.find_change(&route, &latest, series) {
             self.change = Some(change);
+            self.undone_at = None;
         }
         self.change
             .take_if(|change| case.observer.is_undone(change.revision));

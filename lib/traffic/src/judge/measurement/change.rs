@@ -42,6 +42,8 @@ const FIRST_RISE_MIN: f64 = 0.08;
 const Z_SCORE_OF_FIRST_FAILURES: f64 = 4.0;
 /// The number of recent slices from which the lost successes are estimated.
 const RECENT_SLICES: usize = 9;
+/// The number of slices that show the present mix of routes in a sum, of which some may be new.
+const MIX_SLICES: usize = 5;
 
 impl Measurement {
     /// Returns the harm since a change, the worst first. `control` is the measurement of the nodes
@@ -164,6 +166,30 @@ impl Measurement {
             harm.doubt.get_or_insert(Doubt::Chance);
         }
         harm
+    }
+
+    /// Returns a harm with its shares among all requests. It may have been found among the
+    /// regulars, or for one failure, and then its shares lack the usual failures of the others.
+    #[must_use]
+    pub fn among_all_requests(&self, harm: Harm) -> Harm {
+        let shares = |side: &Responses| {
+            let side = harm.select(side);
+            [side.sum(), side.last(MIX_SLICES).sum()]
+                .map(|sum| sum.proportion(harm.symptom).share())
+        };
+        let usual = shares(&self.before).into_iter().fold(1.0, f64::min);
+        let current = shares(&self.after).into_iter().fold(0.0, f64::max);
+        // If the other failures have stopped, they are no part of the shares.
+        if usual <= harm.usual || current <= usual {
+            return harm;
+        }
+
+        let remaining_successes = (1.0 - harm.share) / (1.0 - harm.usual);
+        Harm {
+            usual,
+            share: 1.0 - (1.0 - usual) * remaining_successes,
+            ..harm
+        }
     }
 
     /// True if the first requests of a revision had clearly less of a harm, and no other trouble.

@@ -15,6 +15,8 @@ use super::*;
 type Load = (&'static str, u16, u8);
 
 const SHIP: Load = ("ship", 200, 40);
+/// Stands for requests without a route, from addresses that were never served.
+const STRANGERS: Load = ("strangers", 404, 40);
 const REVISION: Revision = Revision(1);
 
 struct Node {
@@ -62,8 +64,10 @@ impl Observer for Node {
         moves.clone()
     }
 
-    fn is_undone(&self, _: Revision) -> bool {
-        false
+    fn is_undone(&self, revision: Revision) -> bool {
+        let (_, difference, _) = self.revision(revision);
+        let current = self.config.get(Kind::Route, &difference.name);
+        current.map(|route| route.doc) == difference.before.clone().map(|route| route.doc)
     }
 
     fn have_targets_changed(&self, _: &Name, _: Revision) -> bool {
@@ -156,6 +160,8 @@ impl Run {
     fn record_slice(&mut self, loads: &[Load]) {
         let recorder = &mut self.recorder;
         for &(route, status, count) in loads {
+            let is_stranger = route == STRANGERS.0;
+            let route = if is_stranger { NONE } else { route };
             let mut record = Record {
                 route: recorder.route_id(route),
                 revision: self.node.revisions.len() as u64,
@@ -173,7 +179,7 @@ impl Run {
                 record.fault = Some(Fault::Client);
             }
             for client in 0..count {
-                record.address = Some(IpAddr::from([10, 0, 0, client]));
+                record.address = Some(IpAddr::from([10, 0, u8::from(is_stranger), client]));
                 recorder.record(recorder.epoch(), record);
             }
         }
@@ -315,6 +321,61 @@ fn a_revision_that_has_worked_is_not_blamed_for_the_next_one() {
     run.commit(&put_spec("parcels", &with_keys), None);
     run.is_blamed_after(30, &[("parcels", 401, 40)]);
     assert_eq!(run.blamed(), [Some(2)]);
+}
+
+const SPLIT: [Load; 3] = [SHIP, ("parcels", 200, 40), STRANGERS];
+const HALF_LOST: [Load; 4] = [SHIP, ("parcels", 200, 20), (NONE, 404, 20), STRANGERS];
+
+/// Revision 1 splits a route, and may have sent the strangers away. Revision 2 takes the route
+/// from half of the requests of the new part.
+fn split_and_narrow() -> Run {
+    let usual = [("ship", 200, 80), STRANGERS];
+    let mut run = Run::new(&usual, &put("parcels", "c"), None);
+    run.node.revisions[0].2 = Moves::from_iter([("ship", "parcels"), ("ship", NONE)]);
+    assert!(!run.is_blamed_after(36, &SPLIT));
+
+    run.commit(&put("parcels", "d"), Some(("parcels", NONE)));
+    run.is_blamed_after(21, &HALF_LOST);
+    run
+}
+
+#[test]
+fn a_split_is_not_blamed_for_the_later_harm_to_one_of_its_parts() {
+    let mut run = split_and_narrow();
+    run.is_blamed_after(21, &HALF_LOST);
+    assert_eq!(run.blamed(), [Some(2)]);
+}
+
+#[test]
+fn the_usual_share_of_an_incident_has_the_strangers_that_its_peak_has() {
+    let run = split_and_narrow();
+    let regression = &run.incidents.0[0].regression;
+    assert!((regression.harm.usual - 0.5).abs() < 0.01, "{regression:?}");
+    assert!((regression.peak() - 0.75).abs() < 0.01, "{regression:?}");
+}
+
+#[test]
+fn a_revert_that_helps_ends_its_incident_before_the_next_attempt() {
+    let mut run = split_and_narrow();
+    run.commit(&put("parcels", "c"), Some((NONE, "parcels")));
+    run.is_blamed_after(9, &SPLIT);
+    assert_eq!(run.blamed(), []);
+
+    run.commit(&put("parcels", "e"), Some(("parcels", NONE)));
+    run.is_blamed_after(21, &HALF_LOST);
+    assert_eq!(run.blamed(), [Some(4)]);
+}
+
+#[test]
+fn a_change_that_is_repeated_just_after_its_revert_takes_over_the_blame() {
+    let refused = [(NONE, 404, 40)];
+    let mut run = Run::new(&[SHIP], &put("ship", "c"), Some(NONE));
+    assert!(run.is_blamed_after(30, &refused));
+
+    run.commit(&put("ship", "a"), Some((NONE, "ship")));
+    run.commit(&put("ship", "c"), Some(("ship", NONE)));
+    run.is_blamed_after(15, &refused);
+    assert_eq!(run.blamed(), [Some(3)]);
 }
 
 #[test]
