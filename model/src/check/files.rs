@@ -67,7 +67,8 @@ pub(super) fn check_site(
             violations.add(field, format!("must begin with a slash: write /{path}"));
         }
     }
-    if site.keep.is_some() && site.assets.is_none() {
+    // Without `assets`, `keep: 0s` still withdraws the assets of earlier releases.
+    if site.keep.is_some_and(|keep| !keep.is_zero()) && site.assets.is_none() {
         violations.add(
             "keep",
             "has no effect without assets: set assets, or delete it",

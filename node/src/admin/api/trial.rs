@@ -8,8 +8,9 @@
 
 mod record;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
+use base::clock::Timestamp;
 use gateway_proxy::{
     Catalog, Gateway,
     trial::{self, TrialError},
@@ -185,6 +186,7 @@ fn apply_document(
 
     let mut after = config.clone();
     after.apply(&change);
+    let after = after.into_committed(config, &change.ops, &Range::default(), Timestamp::now());
     // A team can only explain, and has no object that would send a secret in an explanation. The
     // list would name the secrets of shared policies and upstreams in errors.
     let uses = if visibility.is_all() {

@@ -183,6 +183,9 @@ fn check_second_release(shop: &Shop) -> u64 {
         assert_eq!(plan.code, 0, "{plan:?}");
         format!("{}{}", plan.out, plan.err).contains("GET shop.example/api/orders is removed")
     });
+    let kept = format!("route try GET http://{HOST}/assets/app-1.js");
+    let trial = shop.gwctl.json(&shop.with_document(&kept));
+    assert_eq!(trial["response"]["body"], "script 1");
 
     let revision = shop.apply();
     shop.assert_served(&shop.path("dist"));

@@ -154,6 +154,10 @@ fn to_value(text: String) -> HeaderValue {
 }
 
 fn media_type_of(path: &str) -> &'static str {
+    // Apple requires this name without an extension, and this type.
+    if path == ".well-known/apple-app-site-association" {
+        return "application/json";
+    }
     let (_, extension) = path.rsplit_once('.').unwrap_or_default();
     // The library lacks these types, or has obsolete ones (RFC 9239, RFC 8081, ECMA-426).
     match extension.to_ascii_lowercase().as_str() {
@@ -178,6 +182,7 @@ mod tests {
             ("a.js", "text/javascript; charset=utf-8"),
             ("a.mjs", "text/javascript; charset=utf-8"),
             ("a.js.map", "application/json"),
+            (".well-known/apple-app-site-association", "application/json"),
             ("a.wasm", "application/wasm"),
             ("a.webmanifest", "application/manifest+json"),
             ("a.svg", "image/svg+xml"),
