@@ -675,7 +675,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "TargetsHeld" | "ProviderDown" | "RegistryDown" | "ErrorsUp" | "LimitRefuses" | "UnsafeTraffic" | "RouteBypassed" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "LimitKeysFull" | "SinkBehind" | "HandshakesFail" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FilesDamaged" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "TargetsHeld" | "ProviderDown" | "RegistryDown" | "ErrorsUp" | "LimitRefuses" | "UnsafeTraffic" | "RouteBypassed" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "LimitKeysFull" | "SinkBehind" | "HandshakesFail" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;

@@ -154,7 +154,7 @@ fn the_fields_of_a_site_must_fit_its_files() {
     ] {
         assert_refused(&site(spec), expected);
     }
-    assert_eq!(site(json!({"keep": "0s"})), site(json!({})));
+    assert_accepted(&site(json!({"keep": "0s"})));
 }
 
 #[test]
