@@ -5,6 +5,9 @@
 //! in time share one entry.
 //!
 //! The log also has the entries of other nodes. Each node *pushes* its own entries to its peers.
+//!
+//! With 9,600 requests a minute on three nodes, an entry holds about 100 requests (1/32 of the
+//! node's even part of the limit), or all within 0.12 s (1/512 of the window).
 
 mod debt;
 mod holds;

@@ -9,6 +9,18 @@
 //!
 //! The limiter does no IO. It queues changed keys and waiting requests for the
 //! [`Pusher`](crate::Pusher), which *pushes* this node's counts to the peers.
+//!
+//! A request under a rate limit takes these steps, and waits only for the first three:
+//!
+//! - `policies/limits/src/rate_limit/charging.rs` finds each limit's key and cost, and calls
+//!   [`Limiter::acquire`].
+//! - `counter.rs` decides. If the cost fits, it is added to the key's log.
+//! - If a push is due, `update` queues the key, and wakes the gossip task.
+//! - That task (`node/src/cluster/counters.rs`) sends the datagrams of `Pusher::poll`.
+//! - Each peer calls `Pusher::receive`, and so `Limiter::merge`.
+//!
+//! Holds go through `policies/limits/src/reservation.rs`, and may wait for
+//! `pusher/reservation_round.rs`. `node/src/tasks/quotas.rs` commits quotas to Raft.
 
 mod stored;
 

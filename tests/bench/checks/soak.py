@@ -8,6 +8,10 @@ The run fails if a request fails outside a restart of its node, if a guard decid
 linearizable read misses an acknowledged change. A run of at least two hours first fills the audit log.
 It also fails if a resource grows from the second quarter to the last. In a shorter run, the nodes are
 still warming up.
+
+The changes without a guard edit routes, policies and keys. Some parts of the memory grow up to a
+limit (docs/inside/performance.md#what-a-node-holds-in-memory). That is why the audit log is filled,
+and why one route always fails.
 """
 import collections
 import contextlib

@@ -4,6 +4,9 @@ The previous release forms each cluster. Several owners then change routes, cons
 until the history drops changes. More changes follow while a node is down, while it starts, and
 after that. At each stage, all nodes must have the same history, audit log, config and quota usage.
 
+Each cluster has three nodes, at feature level 2 or 3. They are upgraded with the followers first,
+with the leader first, and all at once.
+
 A smoke run only restarts one node of a small cluster, with the same build.
 
 At level 2, one more upgrade runs while a member is off. In another, a member lacks level 3, so the

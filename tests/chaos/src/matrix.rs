@@ -1,4 +1,11 @@
 //! Runs every fault several times, and prints a table of the results.
+//!
+//! `chaos-kept` has the logs of failed runs. Some faults need FUSE or libfaketime.
+//! `cargo xtask test` runs only six faults, without time limits.
+//!
+//! `PHALANX_GWNODE` is the binary to test, with `gwctl` next to it. The default is a debug build.
+//! `PHALANX_IMAGE` is the image, by default `phalanx:dev`. The rolling upgrade runs only if
+//! `PHALANX_GWNODE_BEFORE` or `PHALANX_IMAGE_BEFORE` names the build to upgrade from.
 
 mod table;
 

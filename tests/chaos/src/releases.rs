@@ -1,5 +1,9 @@
 //! A client that releases a small site again and again, and the check that no acknowledged file is
 //! lost (promise 14).
+//!
+//! The client releases every second. At the end, each node must serve the last acknowledged release
+//! or one with an unknown outcome, and all acknowledged assets. The rolling upgrade has no site,
+//! and the faults that damage files skip chunks.
 
 mod upload;
 

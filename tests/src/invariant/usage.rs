@@ -10,6 +10,8 @@
 //!
 //! One consumer reaches its limit, and only that one may get 429. A fixed 200 must count, and a
 //! fixed 503 must not. A node that is removed under load may lose nothing.
+//!
+//! `chaos matrix --fault counts` runs five faults that may lose nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

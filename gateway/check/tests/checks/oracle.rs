@@ -6,6 +6,9 @@
 //!
 //! The configs are small, with rewrites and two upstreams. Requests also come in other spellings
 //! and encodings. `cargo test` tries 100 changes.
+//!
+//! Only examples test the growth of a gap, query parameters, and the confirmations of teams and
+//! namespaces.
 
 mod gate;
 mod readings;

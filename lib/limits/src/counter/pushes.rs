@@ -11,6 +11,13 @@
 //! requests fit into the remainder, which a client can see too high by one request for each node. A
 //! limit below twice the number of nodes still pushes every request. A timer for batches would send
 //! each request to all nodes, which costs more.
+//!
+//! A push is due at 1/8 of the node's even part of the remainder. In a window below 10 s, the node
+//! waits for 1/4 while three quarters of the limit remain. The rest is pushed within 5 s of the
+//! key's last request.
+//!
+//! A push carries ages, not times, so the offset between two clocks adds nothing. On a peer whose
+//! clock is behind, a request counts longer, by at most the travel time of its push.
 
 use std::time::Duration;
 

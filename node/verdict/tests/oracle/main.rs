@@ -8,6 +8,9 @@
 //! `ORACLE_RUNS` sets the number of runs, and `ORACLE_FIRST_SEED` their first seed. `--no-capture`
 //! shows the rates, and the first wrong runs. `ORACLE_SEED` repeats one run of a test, and prints
 //! its scenario and each round.
+//!
+//! The changes edit policies and targets, and add, move and delete routes. A test fails only if
+//! chance can't explain its rate (p < 0.001).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,6 +1,9 @@
 //! Replaces machines, evicts a member, and recovers a lost quorum
 //! (docs/design/membership.md#replacing-and-evicting,
 //! docs/design/consensus.md#restores).
+//!
+//! With `--fault lifecycle`, empty nodes replace all nodes in `join`, a surplus member is evicted,
+//! and a cluster is restored after a lost quorum. These faults have no time limits.
 
 use std::{fs, time::Instant};
 

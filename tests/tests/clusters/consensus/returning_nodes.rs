@@ -1,5 +1,7 @@
 //! Nodes that return at another address, after a month, with another clock, from a copy, or after
 //! the cluster has removed them. The cluster must recover by itself, or tell what to do.
+//!
+//! These tests also start nodes on slow and full disks.
 
 use std::time::Duration;
 

@@ -1,5 +1,22 @@
 //! The recorded data has every kind of file that a node writes. Otherwise no test would notice that
 //! a later build can't read it.
+//!
+//! docs/reference/compatibility.md lists the files that every later release must read. A release
+//! may discard these caches:
+//!
+//! - `store/`, `store-boot`: the applied state, for a fast start. The node rebuilds it from the
+//!   log.
+//! - `counts`, which was `rate-limits` before 0.4.0: the counts of rate limits at the last
+//!   shutdown. The node asks the other members, or its limits start again.
+//! - `dns-answers`, `recent-answers`: the addresses from the DNS and from registries. The node asks
+//!   the DNS, the registry or the other members.
+//! - `gateway/keys/`: the key sets of identity providers.
+//! - `notifications`: the notifications that webhooks have received.
+//! - `crashes`: when nodes have crashed. Without it, reports may not say that a crash has lost
+//!   counts.
+//! - `former-members.json`: the addresses of the members when this node was removed. Without it,
+//!   the node rejoins only through the addresses in its settings.
+//! - `boot.json`: the time of the last start. Without it, the node uses its clock.
 
 use std::{
     collections::BTreeSet,
