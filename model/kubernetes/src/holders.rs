@@ -10,6 +10,9 @@
 //! never counts against a listener that is permitted. Because that listener may have been deleted,
 //! the status of the Gateway must also report the foreign listener as accepted. The status alone
 //! never suffices, and has no effect where a record exists.
+//!
+//! The routes get their record with the first change at feature level 4. Below that level, a kind
+//! of route that can't be listed can stop all changes, if a listener stays by such routes.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -6,6 +6,10 @@
 //! with its prefix existed on that day, it is the second after the creation.
 //!
 //! The start is also part of the keys of the team's limits, so that their counts begin at 0.
+//!
+//! If the prefix was in use, `traffic` and `usage --month` lack the summary that spans the
+//! creation: up to a minute at first, an hour after 7 days, and a day after 60. Charts lack that
+//! step. Days are in UTC.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,8 @@
 //! Counts the handshakes with a certificate, to notice that clients refuse it.
+//!
+//! `gwctl doctor` reports a certificate if most full handshakes with it have failed on a node since
+//! its last change, and at least 10. Clients that are refused for their own certificate don't
+//! count.
 
 use std::{
     net::IpAddr,

@@ -9,6 +9,13 @@
 //! Closing needs no lock. Idle connections are ranked by their idle time, multiplied by the
 //! connections of their network, so that a flood displaces itself. Networks have no fixed share,
 //! because it would limit a NAT, or a load balancer that is not a trusted proxy.
+//!
+//! The open part is seven eighths. When it is full:
+//!
+//! 1. Idle connections make room, including unfinished handshakes and heads.
+//! 2. New connections of networks that already have many are closed at once.
+//! 3. Busy connections close last, and only in a network with more than a quarter of all
+//!    connections. Trusted proxies are exempt.
 
 use std::{
     cell::{Cell, Ref, RefCell},

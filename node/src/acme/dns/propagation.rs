@@ -3,6 +3,9 @@
 //! A name server that lacks a record may belong to a slow provider, or have an internal copy of the
 //! zone that never gets the record. The node can't tell them apart. So each wait ends with the
 //! authority's check, and the wait doubles with each attempt.
+//!
+//! The first attempt waits up to 10 minutes for the value, or 2 minutes for an unreachable server.
+//! Both times grow to at most 30 minutes.
 
 use std::time::Duration;
 

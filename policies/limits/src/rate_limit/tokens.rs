@@ -30,6 +30,9 @@
 //! field.
 //!
 //! Why not read on after the client has left: the server would generate tokens that nobody wants.
+//!
+//! A request reserves a token for every 4 bytes of text, about 30 bytes of an inline PDF, or 256
+//! bytes of inline media.
 
 mod endpoint;
 mod reported;

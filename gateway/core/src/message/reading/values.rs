@@ -1,5 +1,17 @@
-//! The values that targets can read in one part of a request. `docs/reference/http.md` names the
-//! servers.
+//! The values that targets can read in one part of a request. The rules follow these
+//! measurements:
+//!
+//! | request | Django 5.2 | Express 4.18 | Go 1.19 | Tomcat 10.1 | PHP 8.2 | Rack 2.2 |
+//! |---|---|---|---|---|---|---|
+//! | `a=1&a=2` | 2 | both | 1 | 1 | 2 | 2 |
+//! | `a=1&a%5B0%5D=2` | 1 | both | 1 | 1 | a list with 2 | error |
+//! | `a=1;x` | `1;x` | `1;x` | missing | `1;x` | `1;x` | 1 |
+//! | `a=1%zz` | `1%zz` | `1%zz` | missing | missing | `1%zz` | error |
+//! | `a=1` after 1,000 others | error | missing | 1 | 1 | missing | 1 |
+//! | `a.b=1`, read as `a_b` | missing | missing | missing | missing | 1 | missing |
+//! | header lines `1` and `2` | `1,2` | `1, 2` | 1 | 1 | `1, 2` | `1, 2` |
+//! | `/a;x/b` | unchanged | unchanged | unchanged | `/a/b` | unchanged | unchanged |
+//! | `/a%3Ab` | `/a:b` | unchanged | `/a:b` | `/a:b` | `/a:b` | unchanged |
 
 use std::{borrow::Cow, str};
 
