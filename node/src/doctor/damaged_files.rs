@@ -14,9 +14,9 @@ use super::{CheckContext, Doctor, list_names, take_per_owner};
 const OBJECTS_MAX: usize = 50;
 /// The kinds that have files, each with the command for their upload.
 const COMMANDS: [(Kind, &str); 3] = [
-    (Kind::Site, "gwctl site set"),
-    (Kind::Schema, "gwctl schema set"),
-    (Kind::RuleSet, "gwctl rule-set set"),
+    (Kind::Site, "site"),
+    (Kind::Schema, "schema"),
+    (Kind::RuleSet, "rule-set"),
 ];
 
 impl Doctor {
@@ -40,7 +40,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 fn describe(config: &Config, chunks: &[(Holder, Digest)]) -> Vec<FoundProblem> {
     let mut of_earlier: BTreeSet<_> = chunks.iter().cloned().collect();
     let mut of_objects = Vec::new();
-    for (kind, command) in COMMANDS {
+    for (kind, files) in COMMANDS {
         for name in config.names(kind) {
             let holder = config.holder_of(&name);
             let damaged = find_in_object(config, kind, &name, chunks);
@@ -58,8 +58,8 @@ fn describe(config: &Config, chunks: &[(Holder, Digest)]) -> Vec<FoundProblem> {
                 format!("{kind} {name} has {}", name_chunks(damaged)),
                 "requests that need these files can fail, and backups lack them",
                 format!(
-                    "upload the same files again, through a node that has found this: {command} \
-                     {name} PATH"
+                    "upload the same files again, through a node that has found this: gwctl \
+                     {files} set {name} PATH"
                 ),
             );
             of_objects.push((name, problem.critical()));

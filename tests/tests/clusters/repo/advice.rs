@@ -27,6 +27,8 @@ fn read_as_line(path: &Path) -> String {
 fn fill_in(word: &str) -> &str {
     match word {
         "{kind}" => "policy",
+        "{files}" => "site",
+        "PATH" => concat!(env!("CARGO_MANIFEST_DIR"), "/src"),
         "URL" => "http://a.example/",
         _ if word.starts_with('{') => "1",
         _ => word,
