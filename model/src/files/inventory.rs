@@ -51,24 +51,31 @@ impl<'c> Inventory<'c> {
     /// Adds the chunks of a version. Blocks the thread.
     ///
     /// # Errors
-    /// Its list can't be read.
+    /// Its list can't be read whole. The files of its readable parts are still added.
     pub fn add_version(&mut self, digest: Digest) -> Result<(), ReadError> {
         let root = self.contents.read_chunk(self.holder, digest)?;
         self.add(digest, root.data().len() as u64);
 
+        let mut result = Ok(());
         for digest in FileList::parts_of(&root)? {
-            if self.read_parts.contains(&digest) {
-                continue;
-            }
-            let part = self.contents.read_chunk(self.holder, digest)?;
-            let mut list = FileList::default();
-            list.add_part(&part)?;
+            let added = self.add_part(digest);
+            result = result.and(added);
+        }
+        result
+    }
 
-            self.read_parts.insert(digest);
-            self.add(digest, part.data().len() as u64);
-            for (digest, bytes) in list.files().values().flat_map(|file| file.sized_chunks()) {
-                self.add(digest, bytes);
-            }
+    fn add_part(&mut self, digest: Digest) -> Result<(), ReadError> {
+        if self.read_parts.contains(&digest) {
+            return Ok(());
+        }
+        let part = self.contents.read_chunk(self.holder, digest)?;
+        let mut list = FileList::default();
+        list.add_part(&part)?;
+
+        self.read_parts.insert(digest);
+        self.add(digest, part.data().len() as u64);
+        for (digest, bytes) in list.files().values().flat_map(|file| file.sized_chunks()) {
+            self.add(digest, bytes);
         }
         Ok(())
     }
@@ -142,5 +149,30 @@ impl<'c> Inventory<'c> {
         }
         let mut chunks = list.files().values().flat_map(|file| file.sized_chunks());
         Ok(chunks.all(|(digest, bytes)| self.sizes.get(&digest) == Some(&bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_part_hides_only_its_own_files() {
+        let paths = Vec::from_iter((0..200).map(|number| format!("{number}.txt")));
+        let files = paths.iter().map(|path| (path.as_str(), path.as_bytes()));
+        let (version, chunks) = FileList::chunks_of(files).unwrap();
+        let parts = FileList::parts_of(chunks.last().unwrap()).unwrap();
+
+        let holder = Holder(None);
+        let mut contents = Contents::default();
+        let intact = chunks
+            .into_iter()
+            .filter(|chunk| chunk.digest() != parts[0]);
+        contents.add_in_memory(&holder, intact);
+
+        let mut inventory = Inventory::new(&contents, &holder);
+        assert!(inventory.add_version(version).is_err());
+        assert!(!inventory.sizes.contains_key(&Digest::new(b"0.txt")));
+        assert!(inventory.sizes.contains_key(&Digest::new(b"99.txt")));
     }
 }

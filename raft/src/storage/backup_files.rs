@@ -8,6 +8,7 @@
 //! | `c` | a chunk: the length of its file name (u8), that name, and its bytes |
 //! | `s` | the name of the *side folder*, next to the backup, which has the following chunks |
 //! | `r` | the file name of a chunk in the side folder |
+//! | `d` | the file name of a chunk that was damaged, and is left out |
 //! | `e` | nothing. It is the last frame |
 
 use std::{
@@ -30,6 +31,7 @@ use crate::{Error, error::BadRecord};
 const CHUNK: u8 = b'c';
 const SIDE_FOLDER: u8 = b's';
 const REFERENCE: u8 = b'r';
+const DAMAGED: u8 = b'd';
 const END: u8 = b'e';
 /// Up to this size, all files stay in a backup.
 const INLINE_BYTES_MAX: u64 = 16 << 20;
@@ -40,6 +42,7 @@ enum Frame {
     Chunk(ChunkId, u64),
     SideFolder(String),
     Reference(ChunkId),
+    Damaged(ChunkId),
     End,
 }
 
@@ -54,6 +57,7 @@ impl Frame {
             }
             Self::SideFolder(name) => [&[SIDE_FOLDER], name.as_bytes()].concat(),
             Self::Reference(id) => [&[REFERENCE], file_name(id).as_bytes()].concat(),
+            Self::Damaged(id) => [&[DAMAGED], file_name(id).as_bytes()].concat(),
             Self::End => vec![END],
         }
     }
@@ -107,6 +111,7 @@ impl FilesSection {
             }
         }
         self.skipped = unreadable.len();
+        frames.extend(unreadable.into_iter().map(Frame::Damaged));
         self.set_frames(frames.into_iter());
     }
 
@@ -138,17 +143,18 @@ impl FilesSection {
             return Vec::new();
         }
         let mut aside = Vec::new();
+        let mut frames = vec![Frame::SideFolder(folder.to_owned())];
         for (frame, _) in self.frames.drain(..) {
-            if let Frame::Chunk(id, bytes) = frame {
-                aside.push((id, bytes));
+            match frame {
+                Frame::Chunk(id, bytes) => {
+                    frames.push(Frame::Reference(id.clone()));
+                    aside.push((id, bytes));
+                }
+                Frame::Damaged(_) => frames.push(frame),
+                Frame::SideFolder(_) | Frame::Reference(_) | Frame::End => {}
             }
         }
-        let references = aside.iter().map(|(id, _)| Frame::Reference(id.clone()));
-        self.set_frames(
-            [Frame::SideFolder(folder.to_owned())]
-                .into_iter()
-                .chain(references),
-        );
+        self.set_frames(frames.into_iter());
         aside
     }
 
@@ -179,6 +185,8 @@ pub enum BackupChunk<'b> {
     Inline(Chunk),
     /// The chunk with this digest is in the side folder with this name.
     Aside(&'b str, Digest),
+    /// The chunk with this digest was damaged when the backup was made, and is left out.
+    Damaged(Digest),
 }
 
 /// Reads and verifies the section, and calls `on_chunk` for each chunk.
@@ -213,6 +221,10 @@ pub(super) fn read<E: From<Error>>(
             [REFERENCE, name @ ..] => {
                 let (holder, digest) = parse_id(name).ok_or_else(malformed)?;
                 on_chunk(&holder, BackupChunk::Aside(&side_folder, digest))?;
+            }
+            [DAMAGED, name @ ..] => {
+                let (holder, digest) = parse_id(name).ok_or_else(malformed)?;
+                on_chunk(&holder, BackupChunk::Damaged(digest))?;
             }
             [END] => break,
             _ => return Err(malformed().into()),

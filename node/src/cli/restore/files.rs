@@ -39,8 +39,8 @@ impl BackupFiles {
         Ok(())
     }
 
-    /// Passes each valid chunk to `write`. Returns the errors of the chunks beside a scheduled
-    /// backup that are missing or damaged.
+    /// Passes each valid chunk to `write`. Returns the errors of the chunks that are missing or
+    /// damaged.
     fn read(
         self,
         state: &RestoreSource,
@@ -49,12 +49,17 @@ impl BackupFiles {
     ) -> anyhow::Result<Vec<String>> {
         let Self { path, input } = self;
         let mut unreadable = Vec::new();
+        let mut left_out = Vec::new();
         let mut has_chunk = false;
         let read = state.read_files(&path, input, |holder, chunk| {
             let chunk = match chunk {
                 BackupChunk::Inline(chunk) => Ok(chunk),
                 BackupChunk::Aside(folder, digest) => {
                     read_aside(&find_side_folder(&path, folder)?, key, holder, digest)
+                }
+                BackupChunk::Damaged(digest) => {
+                    left_out.push(format!("chunk {digest} was damaged before this backup"));
+                    return Ok(());
                 }
             };
             match chunk {
@@ -73,6 +78,7 @@ impl BackupFiles {
             let reason = format!("no file in the folder beside the backup can be read: {first}");
             return Err(not_restored(reason));
         }
+        unreadable.append(&mut left_out);
         Ok(unreadable)
     }
 }

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
 use phalanx_tests::{
@@ -170,6 +170,15 @@ fn a_lost_chunk_stops_no_backup_is_reported_after_a_join_and_is_healed_by_an_upl
     let ran = gwctl.run(&on_socket(&first.nodes[0], &command));
     assert!(ran.code == 0 && ran.err.contains("damaged"), "{ran:?}");
     drop(first);
+
+    let mut check = Command::new(gwnode());
+    let checked = check.args(["restore", "--check"]).arg(&backup).output();
+    let checked = checked.unwrap();
+    let error = String::from_utf8_lossy(&checked.stderr);
+    assert!(
+        !checked.status.success() && error.contains("was damaged before this backup"),
+        "{error}"
+    );
 
     // No request reads the chunk, so both nodes must notice by themselves that they lack it.
     let mut cluster = Cluster::restored(&backup);
