@@ -75,8 +75,8 @@ impl Sides {
         Some(sides)
     }
 
-    /// Returns the moves among those of the recent requests that have come since the revision. This
-    /// compiles the changed routes, so it blocks.
+    /// Returns the moves among the recent requests since the revision. This compiles the changed
+    /// routes, so it blocks.
     pub(crate) fn find_moves(&self, node: &Node, requests: Vec<RecentRequest>) -> Moves {
         let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
             return Moves::default();

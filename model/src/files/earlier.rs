@@ -15,7 +15,7 @@ const EARLIER_MAX: usize = 500;
 /// The maximum number of an owner's withdrawn versions that a revert can restore.
 const WITHDRAWN_MAX: usize = 5_000;
 
-/// What one revision does to a site.
+/// The change of a site by one revision.
 pub(crate) struct SiteChange<'c> {
     pub(crate) holder: &'c Holder,
     pub(crate) name: &'c Name,
