@@ -7,6 +7,8 @@
 //!
 //! A *sweep* deletes the chunks that neither the newest snapshot nor the newest state needs.
 
+mod damage;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read},
@@ -185,41 +187,6 @@ impl ChunkStore {
         Ok(chunk)
     }
 
-    /// Returns the chunks that are known to be missing or damaged. This does not block the thread.
-    pub(crate) fn damaged(&self) -> BTreeSet<ChunkId> {
-        self.damaged.lock().clone()
-    }
-
-    /// Reports that [`Self::find_damaged`] may have a new result.
-    pub(crate) fn request_check(&self) {
-        self.check_requested.notify_one();
-    }
-
-    /// Waits for [`Self::request_check`]. This does not block the thread.
-    pub(crate) async fn check_requested(&self) {
-        self.check_requested.notified().await;
-    }
-
-    /// Returns the chunks that the `newest` contents need, and that are missing or could not be
-    /// read. It forgets the damage of other chunks, and reads only lists.
-    pub(crate) fn find_damaged(
-        &self,
-        newest: impl FnOnce() -> Contents,
-    ) -> Result<Vec<ChunkId>, Error> {
-        // Both come before the contents: later ones can drop a chunk, or need a damaged one.
-        let _pin = self.pin();
-        let known = self.damaged();
-        let needed = Needed::by(&newest());
-        let listed = BTreeSet::from_iter(self.list()?);
-
-        let mut damaged = self.damaged.lock();
-        damaged.retain(|id| needed.contains(id) || !known.contains(id));
-        let missing = needed.sizes.keys().filter(|id| !listed.contains(*id));
-        damaged.extend(missing.cloned());
-        let found = damaged.iter().filter(|id| needed.contains(id));
-        Ok(found.cloned().collect())
-    }
-
     /// Returns the store in a data directory. It touches no file until it has a chunk.
     pub(crate) fn new(files: Arc<dyn Files>, cipher: Option<Cipher>, dir: &Path) -> Arc<Self> {
         Arc::new(Self {
@@ -254,12 +221,18 @@ impl ChunkStore {
 
     /// Returns the chunks on the disk.
     pub(crate) fn list(&self) -> Result<Vec<ChunkId>, Error> {
+        self.list_with_prefix("")
+    }
+
+    /// Returns the chunks for which a file exists that has `prefix` before their file name.
+    fn list_with_prefix(&self, prefix: &str) -> Result<Vec<ChunkId>, Error> {
         if !self.stored.exists(&self.folder) {
             return Ok(Vec::new());
         }
         let paths = self.stored.list(&self.folder);
         let paths = paths.map_err(|error| self.io_error(&error))?;
         let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        let names = names.filter_map(|name| name.strip_prefix(prefix));
         Ok(names.filter_map(parse_file_name).collect())
     }
 
@@ -379,20 +352,6 @@ impl ChunkStore {
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty());
         self.stored.sync_folder(parent.unwrap_or(Path::new(".")))
-    }
-
-    /// Writes a chunk again, durably, because its log entry may have been purged.
-    pub(crate) fn repair(&self, holder: &Holder, chunk: &Chunk) -> Result<(), Error> {
-        self.put(holder, chunk, 0)?;
-        self.sync().map_err(|error| self.io_error(&error))?;
-        self.damaged
-            .lock()
-            .remove(&(holder.clone(), chunk.digest()));
-
-        // A repaired list can name further missing chunks, and lets a sweep cover its holder.
-        self.request_check();
-        *self.swept_at.lock() = None;
-        Ok(())
     }
 
     /// Deletes all chunks, and the folder unless it has other files.
@@ -532,17 +491,27 @@ mod tests {
 
     struct Rig {
         dir: tempfile::TempDir,
+        cipher: Option<Cipher>,
         store: Arc<ChunkStore>,
         state: State,
     }
 
     impl Rig {
         fn new() -> Self {
+            Self::with_cipher(None)
+        }
+
+        fn with_cipher(cipher: Option<Cipher>) -> Self {
             let dir = tempfile::tempdir().unwrap();
-            let store = ChunkStore::new(Arc::new(SystemFiles), None, dir.path());
+            let store = ChunkStore::new(Arc::new(SystemFiles), cipher.clone(), dir.path());
             let mut state = State::default();
             state.config.contents.set_disk(store.clone());
-            Self { dir, store, state }
+            Self {
+                dir,
+                cipher,
+                store,
+                state,
+            }
         }
 
         fn apply(&mut self, change: ContentsChange) {
@@ -591,7 +560,8 @@ mod tests {
 
         /// Replaces the store, as a new process does.
         fn restart(&mut self) {
-            self.store = ChunkStore::new(Arc::new(SystemFiles), None, self.dir.path());
+            let cipher = self.cipher.clone();
+            self.store = ChunkStore::new(Arc::new(SystemFiles), cipher, self.dir.path());
             self.state.config.contents.set_disk(self.store.clone());
         }
 
@@ -600,6 +570,18 @@ mod tests {
                 .store
                 .find_damaged(|| self.state.config.contents.clone());
             Vec::from_iter(found.unwrap().into_iter().map(|(_, digest)| digest))
+        }
+
+        /// Flips a bit of a stored chunk, and fails to read the chunk.
+        fn damage(&self, digest: Digest) {
+            let mut stored = std::fs::read(self.path(digest)).unwrap();
+            *stored.last_mut().unwrap() ^= 1;
+            std::fs::write(self.path(digest), stored).unwrap();
+            assert!(self.store.read(&Holder(None), digest).is_err());
+        }
+
+        fn count_files(&self) -> usize {
+            std::fs::read_dir(&self.store.folder).unwrap().count()
         }
 
         fn chunks_after_sweep(&self, snapshot: &State, newest: &State) -> usize {
@@ -695,6 +677,87 @@ mod tests {
         }
         assert!(rig.find_damaged().is_empty());
         assert!(rig.store.damaged().is_empty());
+    }
+
+    #[test]
+    fn damage_outlasts_a_restart_until_its_repair() {
+        for cipher in [None, Some(Cipher::new(&[1; 32]))] {
+            let mut rig = Rig::with_cipher(cipher);
+            rig.upload("text");
+            let file = Chunk::new(&b"text"[..]);
+            rig.damage(file.digest());
+            assert_eq!(rig.count_files(), 3, "a read alone writes nothing");
+
+            for _ in 0..3 {
+                assert_eq!(rig.find_damaged(), [file.digest()]);
+                assert_eq!(rig.store.list().unwrap().len(), 3);
+                rig.restart();
+            }
+
+            rig.store.repair(&Holder(None), &file).unwrap();
+            rig.restart();
+            assert!(rig.find_damaged().is_empty());
+            assert_eq!(rig.count_files(), 3);
+        }
+    }
+
+    #[test]
+    fn an_error_of_the_disk_outlasts_a_restart() {
+        let mut rig = Rig::new();
+        rig.upload("text");
+        let digest = Digest::new(b"text");
+        let path = rig.path(digest);
+        // A link to itself can't be opened.
+        std::fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(rig.store.read(&Holder(None), digest).is_err());
+        assert_eq!(rig.find_damaged(), [digest]);
+
+        rig.restart();
+        assert_eq!(rig.find_damaged(), [digest]);
+    }
+
+    #[test]
+    fn a_wrong_key_destroys_no_chunk() {
+        let mut rig = Rig::with_cipher(Some(Cipher::new(&[1; 32])));
+        let version = rig.upload("text");
+        let right = rig.cipher.replace(Cipher::new(&[2; 32]));
+        rig.restart();
+        assert_eq!(rig.find_damaged(), [version]);
+
+        rig.cipher = right;
+        rig.restart();
+        let root = rig.store.read(&Holder(None), version).unwrap();
+        rig.store.repair(&Holder(None), &root).unwrap();
+        assert!(rig.find_damaged().is_empty());
+    }
+
+    #[test]
+    fn a_damaged_list_does_not_end_the_damage_of_its_files() {
+        let mut rig = Rig::new();
+        let version = rig.upload("text");
+        let root = rig.store.read(&Holder(None), version).unwrap();
+        rig.damage(Digest::new(b"text"));
+        rig.damage(version);
+        assert_eq!(rig.find_damaged(), [version]);
+
+        rig.restart();
+        rig.store.repair(&Holder(None), &root).unwrap();
+        assert_eq!(rig.find_damaged(), [Digest::new(b"text")]);
+    }
+
+    #[test]
+    fn a_damaged_chunk_of_a_dropped_version_leaves_no_file() {
+        let mut rig = Rig::new();
+        let version = rig.upload("text");
+        rig.damage(Digest::new(b"text"));
+        assert_eq!(rig.find_damaged().len(), 1);
+
+        rig.drop_version(version);
+        rig.restart();
+        assert!(rig.find_damaged().is_empty());
+        rig.store.sweep(&rig.state, &rig.state);
+        assert_eq!(rig.count_files(), 0);
     }
 
     #[test]
