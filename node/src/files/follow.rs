@@ -10,13 +10,20 @@
 //! Only the revert of an open change can make the config differ from a save. So the save is
 //! compared with the config when that change has ended. Until then, the files still own the objects
 //! that they have deleted, which a revert restores.
+//!
+//! The files are also applied again when a stored chunk is damaged, which replaces that chunk.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use model::{Change, Config, Op, Revision, Violation, document::Document, files::Digest};
+use model::{
+    Change, Config, Op, Revision, Violation,
+    document::Document,
+    files::{Digest, Holder},
+};
 use model_files::{LocalFiles, MergedDocument};
 use raft::Past;
 use tokio::task::block_in_place;
@@ -77,7 +84,8 @@ impl Failure {
 /// Why the node applies the files.
 #[derive(Clone, Copy, PartialEq)]
 enum Trigger {
-    /// The node has started, or an open change has ended. There was no save since.
+    /// The node has started, an open change has ended, or other chunks are damaged. There was no
+    /// save since.
     Check,
     Save,
 }
@@ -98,6 +106,8 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
     });
     // The state of the files at the last attempt. `None` before the first attempt.
     let mut tried_stamps = None;
+    // The chunks that were damaged at the last attempt.
+    let mut tried_damaged = BTreeSet::new();
     let mut failure: Option<Failure> = None;
     let mut applied = None;
     let mut trigger = Trigger::Check;
@@ -107,8 +117,11 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
         let should_retry = failure.as_ref().is_some_and(|failure| {
             failure.invalid_at != Some(past.config.revision) && failure.retry_at <= Instant::now()
         });
-        let should_check =
+        let has_change_ended =
             applied == Some(Applied::Provisional) && past.history.unconfirmed().is_none();
+        // The end of damage counts too: a transient error may also have failed the last attempt.
+        let damaged = cluster.consensus.damaged_chunks();
+        let should_check = has_change_ended || damaged != tried_damaged;
 
         // A confirmation is only for the save that its sender has seen in the log.
         let confirmation = node
@@ -136,7 +149,7 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
                 let unprotect = confirmation
                     .as_ref()
                     .map(|confirmed| confirmed.unprotect.clone());
-                let applying = apply(node, &past, files, contents, trigger, unprotect);
+                let applying = apply(node, &past, files, contents, &damaged, trigger, unprotect);
                 let result = Box::pin(applying).await;
                 applied = result.as_ref().ok().copied();
                 failure = result.err();
@@ -145,6 +158,7 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
                 }
                 report(node, files, failure.as_ref(), previous_errors.as_deref());
                 tried_stamps = Some(watcher.stamps.clone());
+                tried_damaged = damaged;
                 if let Some(confirmation) = confirmation {
                     let revision = cluster.consensus.config().borrow().revision;
                     let errors = failure.as_ref().map(|failure| failure.errors.clone());
@@ -223,12 +237,13 @@ fn report(
 }
 
 /// Changes the config to match the files, and records which objects they own. `contents` is the
-/// result of [`read`].
+/// result of [`read`]. It replaces the `damaged` chunks that the files have.
 async fn apply(
     node: &Arc<Node>,
     past: &Past,
     files: &Files,
     contents: Result<MergedDocument, Vec<String>>,
+    damaged: &BTreeSet<(Holder, Digest)>,
     trigger: Trigger,
     unprotect: Option<String>,
 ) -> Result<Applied, Failure> {
@@ -250,11 +265,7 @@ async fn apply(
 
     // The save is checked as if its files were stored, so that an invalid save stores nothing.
     let versions = Vec::from_iter(missing.iter().map(LocalFiles::digest));
-    missing.retain(|local| {
-        !config
-            .contents
-            .has(&config.holder_of(&local.name), local.digest())
-    });
+    missing.retain(|local| !is_stored_intact(config, local, damaged));
     let mut assumed = config.clone();
     for local in &missing {
         local.assume_in(&mut assumed);
@@ -345,6 +356,18 @@ async fn apply(
     let stored = LastSave { digest }.store(data);
     stored.map_err(Failure::transient)?;
     Ok(applied)
+}
+
+/// True if the cluster has the files of an object, and none of their chunks is `damaged`.
+fn is_stored_intact(
+    config: &Config,
+    local: &LocalFiles,
+    damaged: &BTreeSet<(Holder, Digest)>,
+) -> bool {
+    let holder = config.holder_of(&local.name);
+    let mut chunks = local.sized_chunks().into_iter();
+    config.contents.has(&holder, local.digest())
+        && !chunks.any(|(digest, _)| damaged.contains(&(holder.clone(), digest)))
 }
 
 /// Stores the files of one object. None of the save's `versions` makes room for them.

@@ -54,6 +54,15 @@ fn revealing(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Overwrites the node's chunks that contain [`SECRET`].
+fn damage_secret(node: &Node) {
+    let chunks = revealing(&node.data.join("files"));
+    assert!(!chunks.is_empty());
+    for chunk in chunks {
+        fs::write(chunk, "damaged").unwrap();
+    }
+}
+
 /// Kills all nodes, and checks that the last one serves the folder without a quorum.
 fn check_restart_alone(cluster: &mut Cluster, folder: &Path) {
     for node in &mut cluster.nodes {
@@ -161,9 +170,7 @@ fn a_lost_chunk_stops_no_backup_is_reported_after_a_join_and_is_healed_by_an_upl
     write_file(&folder.join("secret.bin"), SECRET);
     let first = Cluster::form(1);
     publish(&gwctl, &first.nodes[0], &folder);
-    for chunk in revealing(&first.nodes[0].data.join("files")) {
-        fs::write(chunk, "damaged").unwrap();
-    }
+    damage_secret(&first.nodes[0]);
 
     let backup = dir.path().join("backup");
     let command = format!("cluster backup --no-encryption {}", backup.display());
@@ -196,6 +203,59 @@ fn a_lost_chunk_stops_no_backup_is_reported_after_a_join_and_is_healed_by_an_upl
     for node in &cluster.nodes {
         wait_until_served(node, &folder);
     }
+}
+
+#[test]
+fn a_damaged_chunk_is_still_reported_after_a_restart_and_is_healed_by_an_upload() {
+    let dir = tempfile::tempdir().unwrap();
+    let gwctl = Gwctl::new(dir.path());
+    let folder = dir.path().join("public");
+    write_file(&folder.join("secret.bin"), SECRET);
+    let mut first = Cluster::form(1);
+    publish(&gwctl, &first.nodes[0], &folder);
+    first.nodes[0].stop();
+
+    // The log of a restored node has no chunks, so no replay can heal them.
+    let mut cluster = Cluster::restored(&first.nodes[0].data);
+    let node = &mut cluster.nodes[0];
+    until_true("the restored node leads", || node.admin.is_ready());
+    damage_secret(node);
+    let answer = http::get(node.proxy, "/secret.bin", &[("host", HOST)]).unwrap();
+    assert_eq!(answer.status, 503);
+    until_true("the site is reported", || find_damage(node).is_some());
+
+    node.kill();
+    node.start();
+    until_true("the site is reported again", || {
+        node.admin.is_ready() && find_damage(node).is_some()
+    });
+    gwctl.must(&site_set(node, &folder));
+    until_true("the problem is gone", || find_damage(node).is_none());
+    wait_until_served(node, &folder);
+}
+
+#[test]
+fn serve_heals_a_damaged_chunk_from_its_folder() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("public");
+    write_file(&folder.join("secret.bin"), SECRET);
+    let file = dir.path().join("gateway.yaml");
+    let text = "version: 1\nsites: {docs: {from: public}}\nroutes: {docs: {site: docs}}\n";
+    write_file(&file, text);
+
+    let mut node = Node::new(&gwnode(), dir.path().join("data"), None);
+    node.subcommand = vec!["serve".to_owned(), format!("--file={}", file.display())];
+    let contexts = Gwctl::new(dir.path()).contexts.display().to_string();
+    node.environment
+        .insert("PHALANX_CONTEXT".to_owned(), contexts);
+    node.start();
+    until_true("the node is ready", || node.admin.is_ready());
+
+    damage_secret(&node);
+    wait_until_served(&node, &folder);
+    until_true("the chunk is replaced", || {
+        !revealing(&node.data.join("files")).is_empty()
+    });
 }
 
 /// Begins to upload the folder through the leader, and kills the leader when some chunks have
