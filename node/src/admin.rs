@@ -36,7 +36,8 @@ use tokio::{sync::Semaphore, task::block_in_place};
 use self::{
     api::all_endpoints,
     server::{
-        ApiError, Body, Context, Endpoint, Origin, access::check_access, listen::Api, memory, reply,
+        ApiError, Body, Context, Endpoint, Origin, access::check_access, compression::decompress,
+        listen::Api, memory, reply,
     },
 };
 pub(crate) use self::{
@@ -224,7 +225,8 @@ async fn route(
 
     let mut reservation = memory::BODIES.empty_reservation();
     let body = if !is_public {
-        read_body(body, bytes_max, body_bytes, Some(&mut reservation)).await?
+        let body = read_body(body, bytes_max, body_bytes, Some(&mut reservation)).await?;
+        decompress(request.headers(), body, bytes_max, &mut reservation).await?
     } else if operation.is_login {
         read_login(body, bytes_max, body_bytes).await?
     } else {

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use http::{HeaderName, Method, StatusCode, header};
 use model::api::{self, CommonParameters, Declaration, Operation, RequestBody};
 
+/// The level of Zstandard. Higher levels save little, and would slow an upload on a fast link.
+const COMPRESSION_LEVEL: i32 = 3;
+
 /// An untyped request, such as one forwarded by `gwctl console`.
 #[derive(Debug, Clone)]
 pub(crate) struct RawCall {
@@ -70,6 +73,18 @@ impl<T> Call<T> {
             has_content: statuses != [StatusCode::NO_CONTENT.as_u16()],
             response: PhantomData,
         }
+    }
+
+    /// Compresses the body. Nodes of 0.4.0 can't read that, so use it only for requests that they
+    /// refuse anyway.
+    pub(crate) fn compressed(mut self) -> Self {
+        // Compression only fails for lack of memory, and the plain body works too.
+        if let Ok(body) = zstd::bulk::compress(&self.raw.body, COMPRESSION_LEVEL) {
+            self.raw.body = body.into();
+            let coding = (header::CONTENT_ENCODING, "zstd".to_owned());
+            self.raw.headers.push(coding);
+        }
+        self
     }
 
     /// Makes the request conditional on the revision of the config or object (`If-Match`).

@@ -5,7 +5,12 @@
 
 mod transfer;
 
-use model::api::{Apply, ApplyRequest, CommonParameters, Consistency, PlannedVersion, WriteResult};
+use std::collections::BTreeSet;
+
+use model::{
+    api::{Apply, ApplyRequest, CommonParameters, Consistency, PlannedVersion, WriteResult},
+    files::{Chunk, Digest},
+};
 use model_files::LocalFiles;
 
 use self::transfer::Transfer;
@@ -69,7 +74,10 @@ impl DocumentChange<'_> {
         request.dry_run = true;
         request.versions = versions;
 
-        let call = Call::new(&Apply {}, &request, parameters).if_match(self.base);
+        let mut call = Call::new(&Apply {}, &request, parameters).if_match(self.base);
+        if !request.versions.is_empty() {
+            call = call.compressed();
+        }
         self.client.send(call).await
     }
 
@@ -96,11 +104,9 @@ impl DocumentChange<'_> {
             ..self.parameters.clone()
         };
         let described = describe_versions(self.client, self.files, SiteChunks::List).await?;
-        // Even an unchanged object lacks chunks if they are damaged.
-        let incomplete: Vec<_> = described
+        let all_missing: Vec<BTreeSet<Digest>> = described
             .iter()
-            .filter(|version| !version.chunks.is_empty())
-            .map(|version| version.digest)
+            .map(|version| version.chunks.iter().map(Chunk::digest).collect())
             .collect();
         let planned = Box::pin(self.plan_with(&linearizable, described)).await?;
         let mut parameters = self.parameters.clone();
@@ -110,13 +116,13 @@ impl DocumentChange<'_> {
         }
 
         let versions = Vec::from_iter(self.files.iter().map(LocalFiles::digest));
-        for files in self
-            .files
-            .iter()
-            .filter(|files| may_change(&planned, files) || incomplete.contains(&files.digest()))
-        {
+        for (files, missing) in self.files.iter().zip(&all_missing) {
+            // Even an unchanged object lacks chunks if they are damaged.
+            if missing.is_empty() && !may_change(&planned, files) {
+                continue;
+            }
             let transfer = Transfer::for_upload(self.client, files);
-            if let Err(error) = interruptible(Box::pin(transfer.upload(&versions))).await {
+            if let Err(error) = interruptible(Box::pin(transfer.upload(missing, &versions))).await {
                 // If this fails too, the cluster ends the idle upload by itself.
                 let _ = interruptible(Box::pin(transfer.abort())).await;
                 return Err(transfer.explain(error));

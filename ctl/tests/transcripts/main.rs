@@ -9,6 +9,7 @@
 //! | `stdin TEXT`, `terminal TEXT` | the input, from a file or typed on a terminal |
 //! | `screen` | standard output is a terminal |
 //! | `> REQUEST` | the next request: its method, target, preconditions and body |
+//! | `> … zstd BODY` | a request whose body is compressed |
 //! | `< NAME` | its response from `responses.txt`, or `truncated` |
 //! | `exit CODE` | the exit code, by default 0 |
 //! | `prints TEXT` | a part of the output |

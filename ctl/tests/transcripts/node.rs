@@ -60,9 +60,11 @@ fn read_request(stream: &UnixStream) -> Option<String> {
 
     let mut length = 0;
     let mut has_idempotency_key = false;
+    let mut is_compressed = false;
     for line in lines.take_while(|line| !line.is_empty()) {
         match line.split_once(": ")? {
             ("content-length", value) => length = value.parse().ok()?,
+            ("content-encoding", "zstd") => is_compressed = true,
             ("idempotency-key", _) => has_idempotency_key = true,
             ("if-match" | "if-none-match", _) => request += &format!(" {line}"),
             _ => {}
@@ -72,7 +74,10 @@ fn read_request(stream: &UnixStream) -> Option<String> {
         request += " (no idempotency key)";
     }
 
-    if length > 0 {
+    if is_compressed {
+        let body = zstd::decode_all(reader.take(length)).ok()?;
+        request += &format!(" zstd {}", String::from_utf8(body).ok()?);
+    } else if length > 0 {
         request.push(' ');
         reader.take(length).read_to_string(&mut request).ok()?;
     }

@@ -8,8 +8,8 @@
 //!   response.
 //! - Parameters go through the strict reader of documents. Their JSON Schema says which texts are
 //!   numbers or booleans. An operation lists the common parameters that it takes, such as `wait`.
-//! - The order is fixed: check access, reserve memory, read the body, check access again, parse,
-//!   and call the handler.
+//! - The order is fixed: check access, reserve memory, read and decompress the body, check access
+//!   again, parse, and call the handler.
 //! - Only parsing and boxing the handler are generic. All other code works on a `Signature`, and is
 //!   compiled once.
 //!

@@ -1,6 +1,7 @@
 //! The parts of the admin API that all operations share: listeners, access, limits and responses.
 
 pub(super) mod access;
+pub(super) mod compression;
 mod connections;
 #[doc(hidden)]
 pub mod credentials;

@@ -6,8 +6,8 @@ use base::backoff::Backoff;
 use model::{
     Code,
     api::{
-        AbortUpload, BeginUpload, ChunkDigests, Chunks, DIGESTS_MAX, FindMissingChunks,
-        FinishUpload, Operation, PlannedVersion, SendChunks, UploadRequest,
+        AbortUpload, BeginUpload, ChunkDigests, Chunks, CommonParameters, DIGESTS_MAX,
+        FindMissingChunks, FinishUpload, Operation, PlannedVersion, SendChunks, UploadRequest,
     },
     files::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, Chunk, Digest, disk_bytes},
 };
@@ -15,7 +15,7 @@ use model_files::LocalFiles;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    client::Client,
+    client::{Call, Client},
     error::{CONFLICT, CommandError, NOT_FOUND, TIMEOUT, UNAVAILABLE},
     output::{command_name, progress::ProgressBar},
 };
@@ -61,10 +61,11 @@ impl<'a> Transfer<'a> {
 
     /// Returns the chunks that a dry run needs, and that the cluster lacks.
     pub(super) async fn describe(&self) -> Result<PlannedVersion, CommandError> {
+        let list_chunks = self.files.list_chunks();
         let missing = if self.files.kind.has_texts() {
-            self.find_missing().await?
+            self.find_missing(&list_chunks).await?
         } else {
-            self.select_missing(&self.files.list_chunks()).await?
+            self.select_missing(&list_chunks).await?
         };
         Ok(PlannedVersion {
             digest: self.files.digest(),
@@ -74,7 +75,8 @@ impl<'a> Transfer<'a> {
 
     /// Like [`Self::describe`], but includes the missing contents of a site, unless they are large.
     pub(super) async fn describe_with_contents(&self) -> Result<PlannedVersion, CommandError> {
-        let missing = self.in_order(&self.find_missing().await?);
+        let missing = self.find_missing(&self.files.list_chunks()).await?;
+        let missing = self.in_order(&missing);
         if total_bytes(&missing) > TRIAL_BYTES_MAX {
             return self.describe().await;
         }
@@ -84,8 +86,13 @@ impl<'a> Transfer<'a> {
         })
     }
 
-    /// Uploads the missing chunks. None of the change's `versions` makes room for them.
-    pub(super) async fn upload(&self, versions: &[Digest]) -> Result<(), CommandError> {
+    /// Uploads the missing chunks. `described` are the chunks from [`Self::describe`]. None of the
+    /// change's `versions` makes room for the upload.
+    pub(super) async fn upload(
+        &self,
+        described: &BTreeSet<Digest>,
+        versions: &[Digest],
+    ) -> Result<(), CommandError> {
         let digest = self.files.digest();
         let alongside = Vec::from_iter(versions.iter().copied().filter(|other| *other != digest));
         let begin = BeginUpload {
@@ -93,7 +100,11 @@ impl<'a> Transfer<'a> {
             object: self.files.name.clone(),
         };
 
-        let mut missing = self.find_missing().await?;
+        // Another object's upload may have brought chunks since the plan, so ask for those again.
+        // If the cluster has deleted any of the others, the upload starts over.
+        let mut list_chunks = self.files.list_chunks();
+        list_chunks.retain(|digest| described.contains(digest));
+        let mut missing = self.find_missing(&list_chunks).await?;
         let mut restarts = 0;
         loop {
             let chunks = self.in_order(&missing);
@@ -141,10 +152,10 @@ impl<'a> Transfer<'a> {
         error
     }
 
-    /// Returns the chunks that the cluster lacks. A part of the list is sent after its files, so
-    /// only the files of missing parts can be missing.
-    async fn find_missing(&self) -> Result<BTreeSet<Digest>, CommandError> {
-        let mut missing = self.select_missing(&self.files.list_chunks()).await?;
+    /// Returns the missing chunks among `list_chunks` and their files. A part of the list is sent
+    /// after its files, so only the files of missing parts can be missing.
+    async fn find_missing(&self, list_chunks: &[Digest]) -> Result<BTreeSet<Digest>, CommandError> {
+        let mut missing = self.select_missing(list_chunks).await?;
         let candidates = Vec::from_iter(self.files.file_chunks(&missing));
         missing.extend(self.select_missing(&candidates).await?);
         Ok(missing)
@@ -216,7 +227,8 @@ impl<'a> Transfer<'a> {
     {
         let mut retries = 0;
         loop {
-            match Box::pin(self.client.call_with(operation, body)).await {
+            let call = Call::new(operation, body, &CommonParameters::default()).compressed();
+            match Box::pin(self.client.send(call)).await {
                 Err(error) if retries < self.retries_max.min(retries_for(&error)) => {}
                 result => return result,
             }

@@ -46,7 +46,7 @@ pub(crate) struct BodyReservation<'m> {
 }
 
 impl BodyMemory {
-    const fn new(bytes_max: usize) -> Self {
+    pub(super) const fn new(bytes_max: usize) -> Self {
         Self {
             bytes: Semaphore::const_new(bytes_max),
             overdraft: Semaphore::const_new(1),
