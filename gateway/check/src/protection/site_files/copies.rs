@@ -4,6 +4,8 @@
 //! Unrelated apps share scripts, images and licences, so only documents are compared. Sites with
 //! the same digest are compared in all files.
 
+mod promotions;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -16,9 +18,10 @@ use gateway_routes::{
 use model::{
     Name,
     api::{LossCause, Unprotected},
-    files::{Digest, Holder},
+    files::{Contents, Digest, Holder},
 };
 
+use self::promotions::Promotions;
 use super::way::{self, STEPS_PER_VISIT, Visit, Way};
 use crate::{
     protection::losses::{self, View},
@@ -35,6 +38,7 @@ const DOCUMENT_EXTENSIONS: [&str; 17] = [
 struct ServedSite<'p> {
     name: &'p Name,
     digest: Option<Digest>,
+    contents: &'p Contents,
     compiled: Arc<CompiledSite>,
     ways: Vec<Way<'p>>,
     /// True if a fixed refusal on one of its hosts may protect some of its files.
@@ -79,8 +83,7 @@ struct Signature<'s> {
 struct Comparison<'c> {
     /// The sites that the change may open.
     selected: &'c BTreeSet<&'c Name>,
-    /// The keys of the ways that led to any site before the change.
-    old_ways: BTreeSet<&'c str>,
+    promotions: Promotions<'c>,
     search: &'c Search<'c>,
 }
 
@@ -133,6 +136,7 @@ fn list_sites<'p>(
             sites.push(ServedSite {
                 name,
                 digest: config.sites.get(name).and_then(|entry| entry.spec.digest),
+                contents: &config.contents,
                 compiled,
                 ways,
                 has_refusals,
@@ -141,6 +145,12 @@ fn list_sites<'p>(
         }
     }
     sites
+}
+
+fn is_document(path: &str) -> bool {
+    let (_, extension) = path.rsplit_once('.').unwrap_or_default();
+    let mut known = DOCUMENT_EXTENSIONS.iter();
+    known.any(|known| known.eq_ignore_ascii_case(extension))
 }
 
 /// False if the equal files are all in one site, and no release has moved them.
@@ -180,9 +190,7 @@ impl<'p> ServedSite<'p> {
 
 impl<'s> Location<'s, '_> {
     fn identity(self) -> Identity<'s> {
-        let (_, extension) = self.file.path.rsplit_once('.').unwrap_or_default();
-        let mut known = DOCUMENT_EXTENSIONS.iter();
-        let is_document = known.any(|known| known.eq_ignore_ascii_case(extension));
+        let is_document = is_document(&self.file.path);
         Identity {
             contents: self.file.listed.digest(),
             site: if is_document { None } else { self.site.digest },
@@ -200,15 +208,13 @@ impl<'s> Location<'s, '_> {
 
 impl<'c> Comparison<'c> {
     fn new(
-        sites: &'c [ServedSite<'_>],
+        sites: &'c [ServedSite<'c>],
         selected: &'c BTreeSet<&'c Name>,
         search: &'c Search<'c>,
     ) -> Self {
-        let old_sites = sites.iter().filter(|site| site.is_old);
-        let old_ways = old_sites.flat_map(|site| &site.ways);
         Self {
             selected,
-            old_ways: old_ways.map(|way| way.key.as_str()).collect(),
+            promotions: Promotions::new(sites, search),
             search,
         }
     }
@@ -332,7 +338,7 @@ impl<'c> Comparison<'c> {
         let source = sources.iter().find(|source| {
             !source.visit.is_substitute && source.location.may_be_source_of(open.location)
         })?;
-        if !self.avoids_all(open, sources) || self.is_promotion(source.location.site, open) {
+        if !self.avoids_all(open, sources) || self.promotions.is_promotion(source, open) {
             return None;
         }
 
@@ -359,29 +365,6 @@ impl<'c> Comparison<'c> {
             self.search.spend(open.visit.matched.route, 1)
                 && download.visit.loss(&open.visit).is_some()
         })
-    }
-
-    /// True if `open` takes an existing way of another site, and admits other clients than the home
-    /// page of `source`. Each release from staging to production looks like that. Without a home
-    /// page, all ways of `source` must restrict access.
-    fn is_promotion(&self, source: &ServedSite<'_>, open: &Download<'_, '_>) -> bool {
-        let copy = &open.visit;
-        if source.name == open.location.site.name || !self.old_ways.contains(copy.way_key()) {
-            return false;
-        }
-
-        let root = ["/".to_owned()];
-        let mut homes = Vec::from_iter(source.ways.iter().flat_map(|way| way.visits(&root)));
-        homes.retain(|home| home.matched.route.reaches_target());
-        if homes.is_empty() {
-            return source.ways.iter().all(|way| {
-                way.example()
-                    .is_some_and(|visit| visit.restricts_access_beyond(copy))
-            });
-        }
-        homes
-            .iter()
-            .all(|home| home.restricts_access_beyond(copy) || copy.restricts_access_beyond(home))
     }
 }
 

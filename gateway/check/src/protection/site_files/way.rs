@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use base::cidr::Cidr;
 use gateway_core::message::{matcher::Head, path};
 use gateway_routes::{
     CompiledConfig, CompiledRoute, Matched,
@@ -13,9 +14,11 @@ use gateway_routes::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    HostPattern, Name,
+    AccessList, HostPattern, Name, PolicyCatalog,
     api::{LossKind, Unprotected},
 };
+use policy::Stage;
+use serde_json::Value;
 
 use crate::{
     affected::hosts_to_examine,
@@ -83,6 +86,40 @@ pub(super) fn hosts_with_refusals(compiled: &CompiledConfig) -> BTreeSet<&str> {
 /// True for a fixed refusal. A fallback route for all other requests protects no particular file.
 fn refuses_files(matched: Matched<'_>) -> bool {
     matched.route.fixed_error().is_some() && !matched.has_all_paths()
+}
+
+/// True if a policy admits only certain clients. A site with only a deny list, or with an optional
+/// credential, is public.
+fn restricts_access(view: &View<'_>, policy: &Name) -> bool {
+    match view.affected.kinds.enforcing_stage(policy) {
+        Some(Stage::Filter | Stage::Authorize) => has_allow_list(view.compiled, policy),
+        Some(Stage::Authenticate) => {
+            let compiled = view.affected.policy(policy);
+            compiled.is_some_and(|compiled| compiled.declaration().requires_caller())
+        }
+        stage => stage.is_some_and(Stage::decides_access),
+    }
+}
+
+/// True if a policy has an allow list, other than one with all IPv4 or all IPv6 addresses.
+fn has_allow_list(compiled: &CompiledConfig, policy: &Name) -> bool {
+    let Some(entry) = compiled.config.policies.get(policy) else {
+        return false;
+    };
+    let Some(schema) = compiled.catalog.schema(&entry.spec.kind) else {
+        return false;
+    };
+    entry.spec.body.iter().any(|(field, value)| {
+        let texts = value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        let ranges = Vec::from_iter(texts.filter_map(|text| text.parse::<Cidr>().ok()));
+        let mut families = Cidr::ALL.into_iter();
+        schema.access_list(field, value) == Some(AccessList::Allow)
+            && !families.any(|all| Cidr::are_covered(&[all], &ranges))
+    })
 }
 
 /// Returns the paths for which a site finds a file.
@@ -338,16 +375,30 @@ impl<'w, 'p> Visit<'w, 'p> {
         Some(loss)
     }
 
-    /// True if this request has mTLS or a policy that decides access, and `open` lacks that. Unlike
-    /// in [`Self::loss`], a refusal or a required WAF does not count.
+    /// True if this request has mTLS or a policy that restricts access, and `open` lacks that.
+    /// Unlike in [`Self::loss`], a refusal, a deny list or a required WAF does not count.
     pub(super) fn restricts_access_beyond(&self, open: &Visit<'_, '_>) -> bool {
         let Way { view, host, .. } = self.way;
-        let decides_access = |policy: &Name| view.compiled.decides_access(policy);
+        let restricts = |policy: &Name| restricts_access(view, policy);
         let loss = self.routed().loss(open.routed());
-        loss.is_some_and(|loss| loss.policies.iter().any(decides_access))
+        loss.is_some_and(|loss| loss.policies.iter().any(restricts))
             || view
                 .lost_mtls(host, open.way.view, &open.way.host)
                 .is_some()
+    }
+
+    /// True if `open` lacks only filters of this request, and `other` has these filters too. A
+    /// filter, such as a deny list, leaves a file public.
+    pub(super) fn loses_only_filters_of(
+        &self,
+        other: &Visit<'_, '_>,
+        open: &Visit<'_, '_>,
+    ) -> bool {
+        let is_shared = |policy: &Name| other.matched.policies().any(|own| own == policy);
+        let loss = self.loss(open);
+        loss.is_some_and(|loss| {
+            loss.kind == LossKind::Policy && loss.policies.iter().all(is_shared)
+        }) && !self.restricts_access_beyond(open)
     }
 
     /// Says that `open` avoids the protection of this request.

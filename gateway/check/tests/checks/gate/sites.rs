@@ -1,5 +1,7 @@
 //! A second way to a protected file of a site is a loss.
 
+mod promotions;
+
 use std::ops::Range;
 
 use base::clock::Timestamp;
@@ -9,7 +11,7 @@ use model::{Config, Kind, Op, Owner, Revision, gate::Intent};
 use serde_json::{Value, json};
 use testkit::put;
 
-use super::{delete, flag, judge, limit, policy, route_with};
+use super::{delete, flag, judge, policy, route_with};
 
 const FILES: [(&str, &str); 3] = [
     ("index.html", "home"),
@@ -188,44 +190,6 @@ fn apps_may_share_files_that_are_no_documents() {
     let files = [&SHARED[..], &[("index.html", "public")]].concat();
     let ops = [release(&mut config, "copy", &files), copy_route("b", "/")];
     assert_eq!(flag(&config, &ops), "");
-}
-
-#[test]
-fn only_the_first_release_from_staging_to_production_needs_a_confirmation() {
-    let (config, _) = shop(&FILES);
-    let staging = site_route("open", "a.example", "/", json!({"policies": ["keys"]}));
-    let mut config = config.with_ops(&[staging]);
-
-    for (version, expected) in [("1", "keys"), ("2", "")] {
-        let files = [("index.html", version)];
-        let to_staging = release(&mut config, "shop", &files);
-        config = config.with_ops(&[to_staging]);
-
-        let ops = [release(&mut config, "copy", &files), copy_route("b", "/")];
-        assert_eq!(flag(&config, &ops), expected, "{version}");
-        config = config.with_ops(&ops);
-    }
-}
-
-#[test]
-fn a_site_without_a_home_page_counts_as_staging_only_if_all_its_routes_are_protected() {
-    for (policies, expected) in [(json!([]), "keys"), (json!(["keys"]), "")] {
-        let docs = site_route("open", "a.example", "/docs", json!({"policies": policies}));
-        assert_eq!(flag_for_copy(&[docs]), expected, "{policies}");
-    }
-}
-
-#[test]
-fn a_required_policy_that_decides_no_access_does_not_make_a_copy_a_promotion() {
-    for host in ["a.example", "b.example"] {
-        let required = json!({"for": [host], "policies": ["limit"]});
-        let setup = [
-            policy("limit", limit(9)),
-            put(Kind::Requirement, "limited", &required),
-        ];
-        let names = flag_for_copy(&setup);
-        assert!(names.contains("keys"), "{host}: {names}");
-    }
 }
 
 #[test]
