@@ -37,6 +37,32 @@ impl Cidr {
         },
     ];
 
+    /// Returns the range with a prefix of this length, or `None` if the address has fewer bits.
+    pub fn new(address: IpAddr, bits: u8) -> Option<Self> {
+        if bits > bits_of(address) {
+            return None;
+        }
+
+        // Servers log IPv4 clients as `::ffff:10.0.0.1`, but `contains` compares them as IPv4.
+        if address.to_canonical().is_ipv4() && bits >= MAPPED_PREFIX_BITS {
+            return Some(Self {
+                address: address.to_canonical(),
+                bits: bits - MAPPED_PREFIX_BITS,
+            });
+        }
+        Some(Self { address, bits })
+    }
+
+    /// Returns the address as it was written. It may have bits beyond the prefix.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Returns the length of the prefix.
+    pub fn bits(&self) -> u8 {
+        self.bits
+    }
+
     /// Returns the valid ranges among these texts.
     pub fn parse_valid(texts: &[String]) -> Vec<Self> {
         texts.iter().filter_map(|text| text.parse().ok()).collect()
@@ -116,21 +142,23 @@ impl FromStr for Cidr {
         };
 
         let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let bits_max = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(bits_max), str::parse).map_err(|_| bad())?;
-        if bits > bits_max {
-            return Err(bad());
-        }
-
-        // Servers log IPv4 clients as `::ffff:10.0.0.1`, but `contains` compares them as IPv4.
-        if address.to_canonical().is_ipv4() && bits >= MAPPED_PREFIX_BITS {
-            return Ok(Self {
-                address: address.to_canonical(),
-                bits: bits - MAPPED_PREFIX_BITS,
-            });
-        }
-        Ok(Self { address, bits })
+        let bits = bits.map_or(Ok(bits_of(address)), str::parse);
+        Self::new(address, bits.map_err(|_| bad())?).ok_or_else(bad)
     }
+}
+
+impl From<IpAddr> for Cidr {
+    fn from(address: IpAddr) -> Self {
+        let address = address.to_canonical();
+        Self {
+            address,
+            bits: bits_of(address),
+        }
+    }
+}
+
+fn bits_of(address: IpAddr) -> u8 {
+    if address.is_ipv4() { 32 } else { 128 }
 }
 
 impl fmt::Display for Cidr {

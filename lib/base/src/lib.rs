@@ -5,6 +5,7 @@
 
 pub mod accept;
 pub mod address;
+pub mod address_set;
 pub mod backoff;
 pub mod budget;
 pub mod cidr;

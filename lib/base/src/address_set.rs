@@ -1,0 +1,301 @@
+//! A set of IP addresses. Every check of an address against several networks uses it.
+//!
+//! The networks are merged into sorted spans, so a lookup is a binary search: at most 20 steps for
+//! a million networks. A span takes 8 bytes for IPv4, and 32 bytes for IPv6.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use crate::cidr::Cidr;
+
+/// A set of IP addresses. Sets with the same addresses are equal, however their networks were
+/// written.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct AddressSet {
+    ipv4: Spans<u32>,
+    ipv6: Spans<u128>,
+}
+
+/// Sorted spans that neither overlap nor touch.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Spans<N>(Box<[Span<N>]>);
+
+/// Consecutive addresses of one family, as numbers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Span<N> {
+    first: N,
+    last: N,
+}
+
+impl AddressSet {
+    /// Returns the set of the valid networks among these texts.
+    pub fn parse_valid(texts: &[String]) -> Self {
+        let networks = texts.iter().map(|text| text.parse::<Cidr>());
+        networks.filter_map(Result::ok).collect()
+    }
+
+    /// True if the set has no address.
+    pub fn is_empty(&self) -> bool {
+        self.ipv4.0.is_empty() && self.ipv6.0.is_empty()
+    }
+
+    /// True if the set has the address. An IPv4 address mapped into IPv6 counts as the IPv4
+    /// address.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        match address.to_canonical() {
+            IpAddr::V4(address) => self.ipv4.includes(Span::single(address.to_bits())),
+            IpAddr::V6(address) => self.ipv6.includes(Span::single(address.to_bits())),
+        }
+    }
+
+    /// True if the set has all addresses of the network.
+    pub fn includes(&self, network: Cidr) -> bool {
+        self.covers(&Self::from_iter([network]))
+    }
+
+    /// True if the set has all addresses of `other`.
+    pub fn covers(&self, other: &Self) -> bool {
+        other.ipv4.0.iter().all(|span| self.ipv4.includes(*span))
+            && other.ipv6.0.iter().all(|span| self.ipv6.includes(*span))
+    }
+
+    /// True if both sets have an address in common. The cost grows with the size of `other`.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        other.ipv4.0.iter().any(|span| self.ipv4.overlaps(*span))
+            || other.ipv6.0.iter().any(|span| self.ipv6.overlaps(*span))
+    }
+
+    /// Returns the addresses of this set that `other` lacks.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        Self {
+            ipv4: self.ipv4.without(&other.ipv4),
+            ipv6: self.ipv6.without(&other.ipv6),
+        }
+    }
+
+    /// Returns the fewest networks that have exactly these addresses, sorted, with IPv4 first.
+    pub fn networks(&self) -> impl Iterator<Item = Cidr> {
+        self.ipv4.networks().chain(self.ipv6.networks())
+    }
+}
+
+impl FromIterator<Cidr> for AddressSet {
+    fn from_iter<I: IntoIterator<Item = Cidr>>(networks: I) -> Self {
+        let mut ipv4 = Vec::new();
+        let mut ipv6 = Vec::new();
+        for network in networks {
+            match network.address() {
+                IpAddr::V4(address) => ipv4.push(Span::around(address.to_bits(), network.bits())),
+                IpAddr::V6(address) => ipv6.push(Span::around(address.to_bits(), network.bits())),
+            }
+        }
+        Self {
+            ipv4: Spans::merge(ipv4),
+            ipv6: Spans::merge(ipv6),
+        }
+    }
+}
+
+/// Prints only the first networks, because a set can have a million.
+impl fmt::Debug for AddressSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut networks = self.networks();
+        let mut list = f.debug_list();
+        list.entries(networks.by_ref().take(8).map(|network| network.to_string()));
+        if networks.next().is_some() {
+            return list.finish_non_exhaustive();
+        }
+        list.finish()
+    }
+}
+
+/// The number of an address in one family. Arithmetic is done in `u128`.
+trait Number: Copy + Ord + Into<u128> {
+    const BITS: u32;
+
+    /// Takes the lowest `BITS` bits.
+    fn truncate(wide: u128) -> Self;
+
+    fn to_address(self) -> IpAddr;
+}
+
+impl Number for u32 {
+    const BITS: u32 = Self::BITS;
+
+    #[expect(clippy::cast_possible_truncation, reason = "that is its purpose")]
+    fn truncate(wide: u128) -> Self {
+        wide as Self
+    }
+
+    fn to_address(self) -> IpAddr {
+        Ipv4Addr::from_bits(self).into()
+    }
+}
+
+impl Number for u128 {
+    const BITS: u32 = Self::BITS;
+
+    fn truncate(wide: u128) -> Self {
+        wide
+    }
+
+    fn to_address(self) -> IpAddr {
+        Ipv6Addr::from_bits(self).into()
+    }
+}
+
+/// Returns a number whose lowest `count` bits are set.
+fn low_bits(count: u32) -> u128 {
+    u128::MAX.unbounded_shr(u128::BITS - count)
+}
+
+impl<N: Number> Span<N> {
+    fn single(address: N) -> Self {
+        Self {
+            first: address,
+            last: address,
+        }
+    }
+
+    /// Returns the network that has this address and a prefix of this length.
+    fn around(address: N, prefix_bits: u8) -> Self {
+        let host = low_bits(N::BITS - u32::from(prefix_bits));
+        Self {
+            first: N::truncate(address.into() & !host),
+            last: N::truncate(address.into() | host),
+        }
+    }
+
+    fn networks(self) -> impl Iterator<Item = Cidr> {
+        let last: u128 = self.last.into();
+        let mut next: Option<u128> = Some(self.first.into());
+        std::iter::from_fn(move || {
+            let first = next.filter(|first| *first <= last)?;
+            let count = (last - first).checked_add(1);
+            let fitting_bits = count.map_or(u128::BITS, u128::ilog2);
+            let host_bits = fitting_bits.min(first.trailing_zeros());
+            next = (first | low_bits(host_bits)).checked_add(1);
+            let prefix_bits = u8::try_from(N::BITS - host_bits).ok()?;
+            Cidr::new(N::truncate(first).to_address(), prefix_bits)
+        })
+    }
+}
+
+impl<N: Number> Spans<N> {
+    fn merge(mut spans: Vec<Span<N>>) -> Self {
+        spans.sort_unstable();
+        spans.dedup_by(|span, kept| {
+            let is_joined = span.first.into() <= kept.last.into().saturating_add(1);
+            if is_joined {
+                kept.last = kept.last.max(span.last);
+            }
+            is_joined
+        });
+        Self(spans.into())
+    }
+
+    /// Returns the spans that end at or after this address.
+    fn reaching(&self, address: N) -> &[Span<N>] {
+        &self.0[self.0.partition_point(|span| span.last < address)..]
+    }
+
+    fn includes(&self, other: Span<N>) -> bool {
+        let nearest = self.reaching(other.last).first();
+        nearest.is_some_and(|span| span.first <= other.first)
+    }
+
+    fn overlaps(&self, other: Span<N>) -> bool {
+        let nearest = self.reaching(other.first).first();
+        nearest.is_some_and(|span| span.first <= other.last)
+    }
+
+    fn without(&self, other: &Self) -> Self {
+        let mut kept = Vec::new();
+        'spans: for &Span { mut first, last } in &self.0 {
+            let holes = other.reaching(first).iter();
+            for hole in holes.take_while(|hole| hole.first <= last) {
+                if first < hole.first {
+                    let last = N::truncate(hole.first.into() - 1);
+                    kept.push(Span { first, last });
+                }
+                if hole.last >= last {
+                    continue 'spans;
+                }
+                first = N::truncate(hole.last.into() + 1);
+            }
+            kept.push(Span { first, last });
+        }
+        Self(kept.into())
+    }
+
+    fn networks(&self) -> impl Iterator<Item = Cidr> {
+        self.0.iter().flat_map(|span| span.networks())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(text: &str) -> AddressSet {
+        let networks = text.split_whitespace();
+        networks.map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn print(set: &AddressSet) -> String {
+        let networks = Vec::from_iter(set.networks().map(|network| network.to_string()));
+        networks.join(" ")
+    }
+
+    #[test]
+    fn networks_are_merged_sorted_and_without_host_bits() {
+        for (written, merged) in [
+            ("10.0.1.0/24 10.0.0.9/24 10.0.0.7", "10.0.0.0/23"),
+            ("10.0.2.0/24 10.0.1.0/24", "10.0.1.0/24 10.0.2.0/24"),
+            ("fd00::/8 ::ffff:10.0.0.1", "10.0.0.1/32 fd00::/8"),
+            ("128.0.0.0/1 0.0.0.0/1 ::/1 8000::/1", "0.0.0.0/0 ::/0"),
+            ("255.255.255.255 ::", "255.255.255.255/32 ::/128"),
+            ("", ""),
+        ] {
+            assert_eq!(print(&set(written)), merged);
+        }
+    }
+
+    #[test]
+    fn the_families_are_separate_and_a_mapped_address_is_ipv4() {
+        let has = |networks, address: &str| set(networks).contains(address.parse().unwrap());
+        assert!(has("10.0.0.0/8", "::ffff:10.0.0.1"));
+        assert!(!has("::/0", "::ffff:10.0.0.1"));
+        assert!(!has("0.0.0.0/0", "::1"));
+        assert!(has("::/0", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"));
+    }
+
+    /// Tries all pairs of subsets of the last six addresses of each family.
+    #[test]
+    fn each_operation_agrees_with_a_set_of_bits() {
+        let last_ipv4: fn(u8) -> IpAddr = |back| (u32::MAX - u32::from(back)).to_address();
+        let last_ipv6: fn(u8) -> IpAddr = |back| (u128::MAX - u128::from(back)).to_address();
+        for address in [last_ipv4, last_ipv6] {
+            let from_bits = |bits: u8| -> AddressSet {
+                let members = (0..6).filter(|bit| bits & (1 << bit) != 0);
+                members.map(|bit| Cidr::from(address(bit))).collect()
+            };
+            for left in 0..64 {
+                let set = from_bits(left);
+                assert_eq!(AddressSet::from_iter(set.networks()), set);
+                for bit in 0..7 {
+                    assert_eq!(set.contains(address(bit)), left & (1 << bit) != 0);
+                }
+                for right in 0..64 {
+                    let other = from_bits(right);
+                    assert_eq!(set.covers(&other), right & !left == 0);
+                    assert_eq!(set.overlaps(&other), right & left != 0);
+                    assert_eq!(set.without(&other), from_bits(left & !right));
+                }
+            }
+        }
+    }
+}
