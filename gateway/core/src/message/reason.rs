@@ -141,6 +141,14 @@ reasons! {
     /// files. For the queues, add a rate limit by address. See docs/reference/tls.md#open-requests.
     /// Teams: If many clients get it, ask the platform.
     OverBudget "over_budget" "unavailable" Client,
+    // Refused by a switch.
+    /// The client's address is blocked.
+    /// Next: `gwctl block list` shows why and for how long. `gwctl block delete` ends the block.
+    /// Teams: Ask the platform.
+    AddressBlocked "address_blocked" "denied" Client,
+    /// The host or the route is in maintenance.
+    /// Next: `gwctl maintenance list` shows since when. `gwctl maintenance stop` ends it.
+    Maintenance "maintenance" "maintenance" Client,
     // Problems with the route.
     /// No route takes the request.
     /// Next: Compare the request with the nearest routes, which `gwctl route explain METHOD URL`
