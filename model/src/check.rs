@@ -289,7 +289,7 @@ fn check_object(
             files::check_policy_files(config, kind, name, rules, violations);
         }
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
-        Kind::Secret | Kind::Revocation | Kind::Site | Kind::Sso => {}
+        Kind::Secret | Kind::Revocation | Kind::Site | Kind::AddressList | Kind::Sso => {}
     }
     Some(())
 }

@@ -18,9 +18,9 @@ use serde_json::Value;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::{Difference, StoredObject};
 use crate::{
-    Certificate, Consumer, Drains, Entry, FloatingIp, Group, Key, Kind, Leases, Name, NamedSecret,
-    Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
-    Sink, Site, Sso, TcpRoute, Team, Upstream,
+    AddressList, Certificate, Consumer, Drains, Entry, FloatingIp, Group, Key, Kind, Leases, Name,
+    NamedSecret, Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation,
+    RotatingKey, Route, Sink, Site, Sso, TcpRoute, Team, Upstream,
     files::Contents,
     host_matches::{self, HostMatchIndex},
     key::{Keys, StoredKey},
@@ -111,6 +111,8 @@ pub struct Config {
     pub rule_sets: Objects<PolicyFiles>,
     /// Files that routes serve.
     pub sites: Objects<Site>,
+    /// Networks that policies allow or deny.
+    pub address_lists: Objects<AddressList>,
     /// Receivers of traces and log lines.
     pub sinks: Objects<Sink>,
     /// Policies that requests need, whichever route takes them.
@@ -180,6 +182,7 @@ macro_rules! with_objects {
             Kind::Sso => { let $map = $($config)+.sso; $use }
             Kind::Registry => { let $map = $($config)+.registries; $use }
             Kind::Site => { let $map = $($config)+.sites; $use }
+            Kind::AddressList => { let $map = $($config)+.address_lists; $use }
             Kind::Team => { let $map = $($config)+.teams; $use }
         }
     };

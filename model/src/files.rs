@@ -1,4 +1,4 @@
-//! Files in the config: schemas, rule sets and sites (docs/design/config.md#files).
+//! Files in the config: schemas, rule sets, sites and address lists (docs/design/config.md#files).
 //!
 //! An object names its files by one [`Digest`], and such a set of files is a *version*. All bytes
 //! are stored in [`Chunk`]s: the contents of the files, and the [`FileList`] with their names.

@@ -12,12 +12,13 @@ pub const PACKED_BYTES_MAX: usize = 8 << 20;
 pub(crate) const DOCUMENT_VERSION: u64 = 1;
 /// The kinds of objects in a document. The others contain secrets, are generated or grant
 /// access to the admin API, so they have their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 14] = [
+pub(crate) const DOCUMENT_KINDS: [Kind; 15] = [
     Kind::Registry,
     Kind::Upstream,
     Kind::Schema,
     Kind::RuleSet,
     Kind::Site,
+    Kind::AddressList,
     Kind::Policy,
     Kind::Group,
     Kind::Consumer,
@@ -29,7 +30,7 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 14] = [
     Kind::Team,
 ];
 /// The kinds of objects that a team can own.
-const TEAM_KINDS: [Kind; 9] = [
+const TEAM_KINDS: [Kind; 10] = [
     Kind::Route,
     Kind::Upstream,
     Kind::Policy,
@@ -39,6 +40,7 @@ const TEAM_KINDS: [Kind; 9] = [
     Kind::Secret,
     Kind::Schema,
     Kind::Site,
+    Kind::AddressList,
 ];
 
 /// The kinds of objects in a [`Config`](crate::Config).
@@ -101,6 +103,8 @@ pub enum Kind {
     Team,
     /// [`Site`](crate::Site).
     Site,
+    /// [`AddressList`](crate::AddressList).
+    AddressList,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -120,6 +124,7 @@ macro_rules! with_type {
             Kind::RotatingKey => $use!(RotatingKey),
             Kind::Schema | Kind::RuleSet => $use!(PolicyFiles),
             Kind::Site => $use!(Site),
+            Kind::AddressList => $use!(AddressList),
             Kind::Sink => $use!(Sink),
             Kind::Requirement => $use!(Requirement),
             Kind::FloatingIp => $use!(FloatingIp),
@@ -135,7 +140,7 @@ pub(crate) use with_type;
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates and registries, upstreams and policies to secrets, routes to sites,
-    /// and policies to groups, consumers, schemas and rule sets.
+    /// and policies to groups, consumers, schemas, rule sets and address lists.
     pub const ALL: [Self; Kind::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the same length");
 
@@ -167,6 +172,7 @@ impl Kind {
             Self::Registry => "registries",
             Self::Team => "teams",
             Self::Site => "sites",
+            Self::AddressList => "address_lists",
         }
     }
 
@@ -201,7 +207,7 @@ impl Kind {
 
     /// True if objects of this kind name [files](crate::files).
     pub fn has_files(self) -> bool {
-        self.has_texts() || self == Self::Site
+        self.has_texts() || matches!(self, Self::Site | Self::AddressList)
     }
 
     /// True if objects of this kind are [`PolicyFiles`](crate::PolicyFiles).

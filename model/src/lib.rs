@@ -5,6 +5,7 @@
 //! contains the replicated state besides the configuration: members, tokens and secrets.
 
 mod access;
+pub mod address_list;
 pub mod api;
 pub mod block;
 mod canonical;
@@ -79,6 +80,7 @@ pub mod upstream;
 pub mod usage;
 mod violation;
 
+pub use address_list::AddressList;
 pub use certificate::{Acme, AcmeDns, Certificate, TsigAlgorithm};
 pub use change::{Change, Op, Outcome};
 pub use code::Code;

@@ -2,13 +2,17 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use base::clock::Timestamp;
+use base::{
+    address_set::{AddressSet, Builder},
+    clock::Timestamp,
+};
 
 use crate::{
     Config, Kind, Name, Op, PolicyFiles, Revision,
+    address_list::{NETWORKS_FILE, NETWORKS_MAX},
     files::{
-        Contents, Digest, EARLIER_LIST_BYTES_MAX, Holder, ReadError, RecordKey, SiteChange, Texts,
-        is_packed,
+        Contents, Digest, EARLIER_LIST_BYTES_MAX, File, Holder, ReadError, RecordKey, SiteChange,
+        Texts, is_packed,
     },
 };
 
@@ -26,16 +30,55 @@ impl Config {
         self.contents.read_texts(&self.holder_of(name), files)
     }
 
+    /// Reads the networks of an address list, one chunk at a time. Blocks the thread.
+    ///
+    /// # Errors
+    /// There is no such list, or its file is missing, damaged or not valid.
+    pub fn read_address_list(&self, name: &Name) -> Result<AddressSet, ReadError> {
+        let holder = self.holder_of(name);
+        let mut builder = Builder::default();
+        let mut pending = Vec::new();
+        for digest in self.find_networks_file(name)?.chunks {
+            let chunk = self.contents.read_chunk(&holder, digest)?;
+            pending.extend_from_slice(chunk.data());
+
+            // A chunk can end within a line, but no line is as long as a chunk.
+            let last_end = pending.iter().rposition(|byte| *byte == b'\n');
+            let whole_bytes = last_end.ok_or(ReadError::NotNetworks)? + 1;
+            let lines = str::from_utf8(&pending[..whole_bytes]);
+            let is_valid = lines.is_ok_and(|lines| builder.add_lines(lines).is_ok());
+            if !is_valid || builder.count() > NETWORKS_MAX {
+                return Err(ReadError::NotNetworks);
+            }
+            pending.drain(..whole_bytes);
+        }
+
+        if !pending.is_empty() || builder.count() == 0 {
+            return Err(ReadError::NotNetworks);
+        }
+        Ok(builder.build())
+    }
+
+    /// Returns the size and the chunks of an address list's file. Blocks the thread.
+    pub(crate) fn find_networks_file(&self, name: &Name) -> Result<File, ReadError> {
+        let entry = self.address_lists.get(name).ok_or(ReadError::Unknown)?;
+        let digest = entry.spec.digest.ok_or(ReadError::Unknown)?;
+        let list = self.contents.read_list(&self.holder_of(name), digest)?;
+        match list.files().get(NETWORKS_FILE) {
+            Some(file) if list.files().len() == 1 => Ok(file.clone()),
+            _ => Err(ReadError::NotNetworks),
+        }
+    }
+
     /// Returns the versions of a holder that the config names, or whose assets a site still serves.
     pub fn versions_in_use(&self, holder: &Holder, now: Timestamp) -> BTreeSet<Digest> {
         let policy_files = self.schemas.iter().chain(self.rule_sets.iter());
+        let sites = self.sites.iter();
+        let address_lists = self.address_lists.iter();
         let named = policy_files
             .map(|(name, entry)| (name, entry.spec.digest))
-            .chain(
-                self.sites
-                    .iter()
-                    .map(|(name, site)| (name, site.spec.digest)),
-            );
+            .chain(sites.map(|(name, entry)| (name, entry.spec.digest)))
+            .chain(address_lists.map(|(name, entry)| (name, entry.spec.digest)));
         let earlier = self.contents.earlier();
         let kept = earlier
             .filter(|(_, version)| version.until_ms > now.as_millis())

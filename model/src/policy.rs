@@ -89,7 +89,7 @@ impl PolicyCatalog for NoPolicyTypes {
 pub struct Reference {
     /// The path of the field within the policy, such as `client.secret`.
     pub field: String,
-    /// The kind of the object: a secret, upstream, policy, group, consumer, schema or rule set.
+    /// The kind of the object: a secret, upstream, policy, group, consumer, or one with files.
     pub kind: Kind,
     /// The name of the object.
     pub name: Name,

@@ -132,6 +132,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Schema => "Descriptions of APIs, by name.",
         Kind::RuleSet => "Rules of the firewall, by name.",
         Kind::Site => "Files that routes serve, such as web apps, by name.",
+        Kind::AddressList => "Networks and countries that policies allow or deny, by name.",
         Kind::Sink => "Receivers of traces, log lines and notifications, by name.",
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
         Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",

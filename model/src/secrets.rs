@@ -173,6 +173,7 @@ impl Inventory {
                 | Kind::Schema
                 | Kind::RuleSet
                 | Kind::Site
+                | Kind::AddressList
                 | Kind::Requirement
                 | Kind::FloatingIp
                 | Kind::Sso

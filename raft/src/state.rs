@@ -118,6 +118,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Registry => 18,
         Kind::Team => 19,
         Kind::Site => 20,
+        Kind::AddressList => 21,
     }
 }
 

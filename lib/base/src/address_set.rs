@@ -3,11 +3,15 @@
 //! The networks are merged into sorted spans, so a lookup is a binary search: at most 20 steps for
 //! a million networks. A span takes 8 bytes for IPv4, and 32 bytes for IPv6.
 
+mod text;
+
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::LazyLock,
 };
 
+pub use self::text::LineError;
 use crate::cidr::Cidr;
 
 /// A set of IP addresses. Sets with the same addresses are equal, however their networks were
@@ -27,6 +31,18 @@ struct Spans<N>(Box<[Span<N>]>);
 struct Span<N> {
     first: N,
     last: N,
+}
+
+/// Returns the addresses that only occur within a site or a machine: private (RFC 1918 and 4193),
+/// shared (RFC 6598), link-local and loopback.
+pub fn private_ranges() -> &'static AddressSet {
+    static RANGES: LazyLock<AddressSet> = LazyLock::new(|| {
+        let networks = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 fc00::/7 100.64.0.0/10 \
+                        169.254.0.0/16 fe80::/10 127.0.0.0/8 ::1";
+        let networks = networks.split(' ').map(str::parse::<Cidr>);
+        networks.filter_map(Result::ok).collect()
+    });
+    &RANGES
 }
 
 impl AddressSet {
@@ -84,17 +100,41 @@ impl AddressSet {
 
 impl FromIterator<Cidr> for AddressSet {
     fn from_iter<I: IntoIterator<Item = Cidr>>(networks: I) -> Self {
-        let mut ipv4 = Vec::new();
-        let mut ipv6 = Vec::new();
+        let mut builder = Builder::default();
         for network in networks {
-            match network.address() {
-                IpAddr::V4(address) => ipv4.push(Span::around(address.to_bits(), network.bits())),
-                IpAddr::V6(address) => ipv6.push(Span::around(address.to_bits(), network.bits())),
-            }
+            builder.add(network);
         }
-        Self {
-            ipv4: Spans::merge(ipv4),
-            ipv6: Spans::merge(ipv6),
+        builder.build()
+    }
+}
+
+/// Collects networks in any order, for an [`AddressSet`].
+#[derive(Default)]
+pub struct Builder {
+    ipv4: Vec<Span<u32>>,
+    ipv6: Vec<Span<u128>>,
+}
+
+impl Builder {
+    /// Adds a network. It may overlap with the others.
+    pub fn add(&mut self, network: Cidr) {
+        let bits = network.bits();
+        match network.address() {
+            IpAddr::V4(address) => self.ipv4.push(Span::around(address.to_bits(), bits)),
+            IpAddr::V6(address) => self.ipv6.push(Span::around(address.to_bits(), bits)),
+        }
+    }
+
+    /// Returns how many networks were added.
+    pub fn count(&self) -> usize {
+        self.ipv4.len() + self.ipv6.len()
+    }
+
+    /// Sorts and merges the networks.
+    pub fn build(self) -> AddressSet {
+        AddressSet {
+            ipv4: Spans::merge(self.ipv4),
+            ipv6: Spans::merge(self.ipv6),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 
 /// The maximum number of objects of most kinds.
 const OBJECTS_MAX: usize = 1_000_000;
-/// The maximum number of schemas, of rule sets and of sites. Each upload reads all their lists.
+/// The maximum number of objects of each kind with files. Each upload reads all their lists.
 const OBJECTS_WITH_FILES_MAX: usize = 10_000;
 
 /// Returns the maximum number of objects of a kind that one owner may have.
@@ -19,7 +19,7 @@ fn count_max(kind: Kind) -> usize {
     match kind {
         Kind::Secret => named_secret::SECRETS_MAX,
         Kind::Revocation => revocation::REVOCATIONS_MAX,
-        Kind::Schema | Kind::RuleSet | Kind::Site => OBJECTS_WITH_FILES_MAX,
+        kind if kind.has_files() => OBJECTS_WITH_FILES_MAX,
         Kind::Sink => sink::SINKS_MAX,
         Kind::Requirement => REQUIREMENTS_MAX,
         Kind::FloatingIp => FLOATING_IPS_MAX,

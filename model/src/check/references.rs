@@ -210,7 +210,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
             Kind::Sso,
             Kind::Registry,
         ],
-        Kind::Schema | Kind::RuleSet => &[Kind::Policy],
+        Kind::Schema | Kind::RuleSet | Kind::AddressList => &[Kind::Policy],
         Kind::Site => &[Kind::Route],
         Kind::Route
         | Kind::Key
@@ -254,6 +254,7 @@ fn for_each_reference(
         | Kind::Schema
         | Kind::RuleSet
         | Kind::Site
+        | Kind::AddressList
         | Kind::FloatingIp
         | Kind::Team => {}
     }
@@ -421,6 +422,12 @@ fn missing_object_message(
         }
         Kind::Site if config.is_none_or(|config| config.sites.is_empty()) => {
             format!("there is no site {name}: store it with `gwctl site set {name} FOLDER`")
+        }
+        Kind::AddressList if config.is_none_or(|config| config.address_lists.is_empty()) => {
+            format!(
+                "there is no address list {name}: store it with `gwctl address-list set {name} \
+                 FILE`"
+            )
         }
         Kind::RuleSet if visibility.is_all() => {
             format!(

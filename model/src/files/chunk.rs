@@ -145,6 +145,12 @@ pub enum ReadError {
     /// This file of a schema or a rule set is not text.
     #[error("{0} is not UTF-8")]
     NotText(String),
+    /// The files of an address list don't have its format.
+    #[error(
+        "the files are no address list: that is one file networks.txt with a network in each \
+         line, and at most a million lines"
+    )]
+    NotNetworks,
     /// Files in the packed form are damaged.
     #[error("can't be unpacked: {0}")]
     Packed(String),
