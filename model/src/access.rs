@@ -4,7 +4,7 @@
 
 mod restriction;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use base::clock::Timestamp;
 use serde_json::Value;
@@ -284,12 +284,15 @@ fn keeps_entries(old: &Value, new: &Value) -> bool {
     let Value::Array(old) = old else { return false };
     let Value::Array(new) = new else { return false };
 
-    let mut unmatched: Vec<&Value> = new.iter().collect();
+    let mut unmatched: HashMap<&Value, usize> = HashMap::new();
+    for entry in new {
+        *unmatched.entry(entry).or_default() += 1;
+    }
     for entry in old {
-        let Some(position) = unmatched.iter().position(|other| *other == entry) else {
-            return false;
-        };
-        unmatched.remove(position);
+        match unmatched.get_mut(entry) {
+            Some(count) if *count > 0 => *count -= 1,
+            _ => return false,
+        }
     }
     true
 }

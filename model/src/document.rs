@@ -7,6 +7,7 @@
 mod normalize;
 mod parts;
 mod reader;
+mod size;
 mod text;
 
 use std::{
@@ -21,6 +22,7 @@ pub use self::{
     normalize::Normalizer,
     parts::read_parts,
     reader::{read_as, unknown_field, unknown_word},
+    size::{LARGE_OBJECTS_LEVEL, is_large},
     text::parse,
 };
 use crate::{
@@ -67,17 +69,6 @@ pub struct InvalidObject {
     pub rest: Arc<[u8]>,
 }
 
-/// Returns the maximum size of an object's canonical JSON. A certificate's revocation lists have
-/// their own limit, so they don't count.
-fn object_bytes_max(kind: Kind, value: &Value) -> usize {
-    let crls = &value["client"]["crl"];
-    if kind == Kind::Certificate && crls.is_string() {
-        kind.bytes_max() + canonical(crls).len()
-    } else {
-        kind.bytes_max()
-    }
-}
-
 /// Validates the fields and types of an object strictly, and returns its canonical JSON. Fields
 /// with PEM text keep only their own blocks.
 ///
@@ -88,10 +79,8 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
     let value = cleaned.as_ref().unwrap_or(value);
 
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
-    let bytes_max = object_bytes_max(kind, value);
     let doc = canonical(value);
-    if doc.len() > bytes_max {
-        let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
+    if let Err(message) = size::check(kind, value, &doc) {
         let rest = canonical(&Value::Null);
         return Err(InvalidObject {
             violations: vec![Violation::new(path, message)],
@@ -566,7 +555,7 @@ keys: {}
         let route = serde_json::json!({"colour": "red", "hosts": vec!["a"; OBJECT_BYTES_MAX]});
         let InvalidObject { violations, rest } = read_object(Kind::Route, "r", &route).unwrap_err();
         assert!(
-            violations[0].message.contains("may have at most 65536"),
+            violations[0].message.contains("may have at most 262144"),
             "{violations:?}"
         );
         assert_eq!(&*rest, b"null");

@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
 /// The maximum size of an object in bytes of canonical JSON.
-pub const OBJECT_BYTES_MAX: usize = 64 << 10;
+pub const OBJECT_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of an object that fits into one record of the store, and that all feature
+/// levels accept.
+pub(crate) const SMALL_OBJECT_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a schema or a rule set in the packed form.
 pub const PACKED_BYTES_MAX: usize = 8 << 20;
 /// The version of the document format.
@@ -215,10 +218,10 @@ impl Kind {
         matches!(self, Self::Schema | Self::RuleSet)
     }
 
-    /// True if objects of this kind can be too large for one record of the store
+    /// True if the store splits an object of this kind and size into parts
     /// (docs/design/config.md#large-objects).
-    pub fn is_stored_in_parts(self) -> bool {
-        self.has_texts() || self == Self::Certificate
+    pub fn is_stored_in_parts(self, bytes: usize) -> bool {
+        self.has_texts() || self == Self::Certificate || bytes > SMALL_OBJECT_BYTES_MAX
     }
 
     /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The

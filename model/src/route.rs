@@ -41,7 +41,7 @@ const LABEL_VALUE_LENGTH_MAX: usize = 253;
 /// The `step` of an [`UpstreamCall`] that is not part of a composition.
 const NO_STEP: &str = "";
 pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
-/// Less than half of the maximum object size, so that the body still fits when it is escaped.
+/// Less than half of a small object, so that the body still fits when it is escaped.
 const BODY_BYTES_MAX: usize = 24 << 10;
 
 /// A route for HTTP requests. It needs exactly one action: `upstream`, `upstreams`, `redirect`,

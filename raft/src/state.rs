@@ -34,7 +34,6 @@ use openraft::EntryPayload;
 use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
     cluster::{cluster_parts, has_overlong_id, lease_part, login_part, secrets},
     history::{Applied, History, HistoryKey, Past, early_entries},

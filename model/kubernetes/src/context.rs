@@ -179,6 +179,14 @@ impl<'c> Context<'c> {
         {
             let doc = document::read_object(*kind, &format!("{}.{name}", kind.plural()), value);
             let doc = doc.map_err(|invalid| describe(&invalid.violations))?;
+            if self.checker.feature_level() < document::LARGE_OBJECTS_LEVEL
+                && document::is_large(*kind, &doc)
+            {
+                return Err(format!(
+                    "the {kind} is too large for nodes of the previous release: upgrade them"
+                ));
+            }
+
             ops.push(Op::Put {
                 kind: *kind,
                 name: name.clone(),

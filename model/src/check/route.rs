@@ -64,6 +64,7 @@ fn check_https_redirect(route: &Route, violations: &mut Violations) {
 }
 
 fn check_hosts(route: &Route, violations: &mut Violations) {
+    let mut seen = BTreeSet::new();
     for (index, host) in route.hosts.iter().enumerate() {
         let location = format!("hosts[{index}]");
         violations.report(&location, text::check_host_pattern(host));
@@ -74,7 +75,7 @@ fn check_hosts(route: &Route, violations: &mut Violations) {
                 "is not a wildcard: a route without hosts takes all",
             );
         }
-        if route.hosts[..index].contains(host) {
+        if !seen.insert(host) {
             violations.add(&location, format!("{host:?} occurs twice"));
         }
     }
@@ -218,8 +219,9 @@ fn check_numbered_groups(
 
 /// Refuses a list that names a policy twice.
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
+    let mut seen = BTreeSet::new();
     for (index, policy) in policies.iter().enumerate() {
-        if policies[..index].contains(policy) {
+        if !seen.insert(policy) {
             violations.add(
                 format!("{location}[{index}]"),
                 format!("{policy} occurs twice"),

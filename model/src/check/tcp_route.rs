@@ -1,5 +1,7 @@
 //! Validates TCP routes, and that their upstreams do not use TLS.
 
+use std::collections::BTreeSet;
+
 use super::{Violations, text};
 use crate::{Change, Config, Kind, Name, Op, TcpRoute};
 
@@ -10,8 +12,9 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
     if route.listeners.is_empty() && route.hosts.is_empty() {
         violations.add("", "matches no connections: set listeners, hosts or both");
     }
+    let mut listeners = BTreeSet::new();
     for (index, listener) in route.listeners.iter().enumerate() {
-        if route.listeners[..index].contains(listener) {
+        if !listeners.insert(listener) {
             violations.add(
                 format!("listeners[{index}]"),
                 format!("{listener} occurs twice"),
@@ -19,6 +22,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         }
     }
 
+    let mut hosts = BTreeSet::new();
     for (index, host) in route.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {
             violations.add(format!("hosts[{index}]"), error);
@@ -28,7 +32,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
                 "is an IP address, but clients only send host names in TLS",
             );
         }
-        if route.hosts[..index].contains(host) {
+        if !hosts.insert(host) {
             violations.add(format!("hosts[{index}]"), format!("{host:?} occurs twice"));
         }
     }

@@ -1,9 +1,10 @@
 //! Reads and writes the records of the state.
 //!
 //! A large document is split into parts of [`PART_BYTES`]. Part 0 is in the object's own record,
-//! and each further part has a record in the space [`PART`].
+//! and each further part has a record in the space [`PART`]. The history splits its old versions in
+//! the same way, but has their parts in its own space.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cluster_proto::command;
 use model::{Config, Kind, Name, Revision, config::StoredObject};
@@ -23,10 +24,37 @@ use crate::{
 };
 
 /// Returns the numbered parts of a document that don't fit into its object's record.
-fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    // All other objects fit into one record.
-    let doc = if kind.is_stored_in_parts() { doc } else { &[] };
+pub(super) fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let is_split = kind.is_stored_in_parts(doc.len());
+    let doc = if is_split { doc } else { &[] };
     doc.chunks(PART_BYTES).enumerate().skip(1)
+}
+
+/// Reassembles an object from its record and its buffered parts, whose keys begin with `object`.
+pub(super) fn take_object(
+    kind: Kind,
+    object: &[u8],
+    payload: &[u8],
+    parts: &mut BTreeMap<Vec<u8>, Vec<u8>>,
+) -> Result<StoredObject, BadRecord> {
+    let ObjectRecord {
+        created,
+        changed,
+        mut doc,
+        bytes,
+    } = record::decode(payload)?;
+
+    // Part 0 is in the record itself.
+    let mut number = 1;
+    while (doc.len() as u64) < bytes {
+        let Some(part) = parts.remove(&part_key(object, number)) else {
+            return Err(BadRecord::payload("a part of a large object is missing"));
+        };
+        doc.extend(part);
+        number += 1;
+    }
+    let stored = StoredObject::new(kind, Revision(created), Revision(changed), doc.into());
+    Ok(stored)
 }
 
 /// The size of an object's name and document, or 0 if the object does not exist.
@@ -51,42 +79,21 @@ impl State {
             .object_bytes
             .saturating_sub(object_bytes(name, old.as_ref()));
 
-        if kind.is_stored_in_parts() {
-            let key_of_part = |number| key(PART, &part_key(&object, number));
-            // Delete all old parts first, because the new document may have fewer.
-            if let Some(old) = &old {
-                for (number, _) in further_parts(kind, old.original()) {
-                    steps.push(Step::Delete(key_of_part(number)));
-                }
+        let key_of_part = |number| key(PART, &part_key(&object, number));
+        // Delete all old parts first, because the new document may have fewer.
+        if let Some(old) = &old {
+            for (number, _) in further_parts(kind, old.original()) {
+                steps.push(Step::Delete(key_of_part(number)));
             }
-            if let Some(stored) = &stored {
-                for (number, part) in further_parts(kind, stored.original()) {
-                    steps.push(Step::set(key_of_part(number), Some(part)));
-                }
+        }
+        if let Some(stored) = &stored {
+            for (number, part) in further_parts(kind, stored.original()) {
+                steps.push(Step::set(key_of_part(number), Some(part)));
             }
         }
 
         let payload = stored.map(|stored| object_record(kind, &stored).encode_to_vec());
         steps.push(Step::set(key(OBJECT, &object), payload));
-    }
-
-    /// Reassembles an object's document from its buffered parts.
-    fn take_document(
-        &mut self,
-        object: &[u8],
-        record: &ObjectRecord,
-    ) -> Result<Vec<u8>, BadRecord> {
-        let mut doc = record.doc.clone();
-        // Part 0 is in the record itself.
-        let mut number = 1;
-        while (doc.len() as u64) < record.bytes {
-            let Some(part) = self.parts.remove(&part_key(object, number)) else {
-                return Err(BadRecord::payload("a part of a large object is missing"));
-            };
-            doc.extend(part);
-            number += 1;
-        }
-        Ok(doc)
     }
 
     /// The step that stores the index of the last applied entry.
@@ -174,9 +181,7 @@ impl State {
         let kind = kind_from_byte(*kind)?;
         let name = read_name(name)?;
 
-        let object = record::decode(payload)?;
-        let doc = self.take_document(key, &object)?;
-        let stored = stored_object(kind, ObjectRecord { doc, ..object });
+        let stored = take_object(kind, key, payload, &mut self.parts)?;
         self.object_bytes += object_bytes(&name, Some(&stored));
         self.config.insert(kind, name, stored);
         Ok(())
@@ -245,19 +250,12 @@ pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
     Name::new(text).map_err(BadRecord::payload)
 }
 
-/// Returns the object in a record that has its whole document.
-pub(crate) fn stored_object(kind: Kind, record: ObjectRecord) -> StoredObject {
-    let created = Revision(record.created);
-    let changed = Revision(record.changed);
-    StoredObject::new(kind, created, changed, record.doc.into())
-}
-
 /// Returns the record of an object, with the first part of its original document.
-pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
+pub(super) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
     let doc = stored.original();
     // `bytes` is the size of the complete document, or 0 if the document is not split.
     let (doc, bytes) = match doc.get(..PART_BYTES) {
-        Some(first) if kind.is_stored_in_parts() => (first, doc.len() as u64),
+        Some(first) if kind.is_stored_in_parts(doc.len()) => (first, doc.len() as u64),
         _ => (&**doc, 0),
     };
     ObjectRecord {

@@ -98,6 +98,8 @@ pub struct History {
     consumers_since: BTreeMap<String, Revision>,
     /// The revisions by controllers, which have limits of their own.
     by_controllers: controllers::Revisions,
+    /// Buffered parts of large old versions, until the version's own record is read.
+    parts: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 /// The history fields that share the head record.
@@ -309,6 +311,7 @@ impl History {
             self.by_controllers.add(revision, 0);
         }
         for ((kind, name), old) in changed {
+            touched.extend(records::part_keys(revision, kind, name, old.as_ref()));
             touched.push(HistoryKey::Old(revision, kind, name.clone()));
             self.insert_old(revision, kind, name.clone(), old);
         }
@@ -419,8 +422,9 @@ impl History {
             .range(first_key(revision)..first_key(revision.next()));
         let keys: Vec<_> = versions.map(|(key, _)| key.clone()).collect();
         for key in keys {
-            self.old.remove(&key);
+            let old = self.old.remove(&key).flatten();
             let (revision, kind, name) = key;
+            touched.extend(records::part_keys(revision, kind, &name, old.as_ref()));
             touched.push(HistoryKey::Old(revision, kind, name));
         }
     }

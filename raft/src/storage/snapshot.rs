@@ -37,7 +37,7 @@ const TRAILER: &[u8] = b"end";
 const MISMATCH: &str = "the trailer does not match the rest of the file";
 /// The maximum size of a frame, in bytes. No record is larger than the message in which it arrived.
 const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
-/// The maximum frame size in a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
+/// The maximum frame size in a backup, in bytes. Records have at most 64 KiB. Snapshots have a much
 /// higher limit, because only members send them. A backup is untrusted, and a frame can need many
 /// times its size in memory.
 pub(super) const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;

@@ -374,6 +374,20 @@ async fn large_objects_survive_restarts_and_snapshots() {
     }
 }
 
+#[test]
+fn only_an_upstream_above_64_kib_is_stored_in_parts() {
+    // A node of the previous release would not delete the parts of a smaller one.
+    for (bytes, is_split) in [(60_000, false), (200_000, true)] {
+        let doc = format!(r#"{{"note":"{}","targets":[]}}"#, "x".repeat(bytes));
+        let mut state = expected(&history());
+        let mut steps = Vec::new();
+        state.apply(&change(4, 2, None, put("large", &doc)), &mut steps);
+
+        assert!(steps.iter().all(|step| step.bytes() < 64 << 10));
+        assert_eq!(steps.iter().any(|step| step.bytes() > bytes), !is_split);
+    }
+}
+
 #[tokio::test]
 async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
     let dir = tempfile::tempdir().unwrap();

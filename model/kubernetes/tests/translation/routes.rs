@@ -335,7 +335,7 @@ fn oversized_authorities_are_refused_before_they_are_copied() {
     let mut cluster = Cluster::new();
     let policy = tls_policy("shop/a");
     let mut bundle = authority("shop/ca");
-    bundle["data"]["ca.crt"] = json!("a".repeat(100_000));
+    bundle["data"]["ca.crt"] = json!("a".repeat(300_000));
     cluster.apply(&[
         policy.clone(),
         bundle,
@@ -345,8 +345,28 @@ fn oversized_authorities_are_refused_before_they_are_copied() {
         cluster
             .status(&policy)
             .to_string()
-            .contains("the CAs have more than 65536 bytes")
+            .contains("the CAs have more than 262144 bytes")
     );
+}
+
+#[test]
+fn a_large_object_is_generated_only_if_all_nodes_accept_it() {
+    for level in [3, 4] {
+        let mut cluster = Cluster::new();
+        cluster.phalanx.feature_level = level;
+        let policy = tls_policy("shop/a");
+        let mut bundle = authority("shop/ca");
+        let pem = bundle["data"]["ca.crt"].as_str().unwrap();
+        let repeated = pem.repeat(100_000 / pem.len());
+        bundle["data"]["ca.crt"] = json!(repeated);
+        cluster.apply(&[
+            policy.clone(),
+            bundle,
+            route("shop/a", json!([{"backendRefs": [orders()]}])),
+        ]);
+        let status = cluster.status(&policy).to_string();
+        assert_eq!(status.contains("upgrade them"), level == 3, "{status}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use model::{
     Config, Kind, Name, Op, PolicyFiles,
     api::ProblemKind,
     cluster::ClusterChange,
+    document,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
     sink::Sink,
@@ -25,6 +26,9 @@ fn passes_looser_check(op: &Op) -> bool {
     let Op::Put { kind, name, doc } = op else {
         return false;
     };
+    if document::is_large(*kind, doc) {
+        return true;
+    }
     match kind {
         Kind::Sink => {
             let new = [ProblemKind::UnsafeTraffic, ProblemKind::FilesDamaged];
@@ -127,7 +131,7 @@ pub(super) fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
 
 #[cfg(test)]
 mod tests {
-    use model::{Change, document};
+    use model::Change;
     use serde_json::json;
 
     use super::*;
@@ -143,6 +147,20 @@ mod tests {
                 doc: document::canonical(&sink),
             };
             assert_eq!(config_change_level(&marks, &[put]).level, level, "{ignore}");
+        }
+    }
+
+    #[test]
+    fn only_an_object_above_64_kib_needs_level_4() {
+        let marks = Marks::new(&[]);
+        for (networks, level) in [(4_000, 3), (5_000, 4)] {
+            let deny = vec!["192.0.2.0/24"; networks];
+            let put = Op::Put {
+                kind: Kind::Policy,
+                name: Name::new("a").unwrap(),
+                doc: document::canonical(&json!({"type": "ip", "deny": deny})),
+            };
+            assert_eq!(config_change_level(&marks, &[put]).level, level);
         }
     }
 

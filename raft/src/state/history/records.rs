@@ -1,14 +1,14 @@
 //! The records of the history, in the store and in snapshots.
 
-use model::{Kind, Name, Revision};
+use model::{Kind, Name, Revision, config::StoredObject};
 use prost::Message;
 
 use super::{Head, History};
 use crate::{
     error::BadRecord,
     state::{
-        encoding::read_name, json, kind_byte, kind_from_byte, object_record, read_json, record,
-        stored_object,
+        encoding::{further_parts, object_record, read_name, take_object},
+        json, kind_byte, kind_from_byte, part_key, read_json,
     },
 };
 
@@ -24,11 +24,15 @@ pub(crate) enum HistoryKey {
     Event(u64),
     /// The version of an object before this revision.
     Old(Revision, Kind, Name),
+    /// The part with this number of a large old version.
+    OldPart(Revision, Kind, Name, usize),
 }
 
 const HEAD: u8 = b'a';
 const CONSUMERS_SINCE: u8 = b'c';
 const EVENT: u8 = b'e';
+/// Sorts before [`OLD`], because loading an old version consumes its parts.
+const OLD_PART: u8 = b'l';
 const OLD: u8 = b'o';
 
 impl HistoryKey {
@@ -44,9 +48,14 @@ impl HistoryKey {
                 name.as_str().as_bytes(),
             ]
             .concat(),
+            Self::OldPart(revision, kind, name, number) => {
+                let old = Self::Old(*revision, *kind, name.clone()).to_bytes();
+                [vec![OLD_PART], part_key(&old, *number)].concat()
+            }
         }
     }
 
+    /// Parses any key except that of a part.
     fn parse(key: &[u8]) -> Result<Self, BadRecord> {
         let (tag, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
         match (*tag, rest) {
@@ -73,6 +82,21 @@ impl HistoryKey {
     }
 }
 
+/// Returns the keys of the parts of an old version. Only a large one has parts.
+pub(super) fn part_keys(
+    revision: Revision,
+    kind: Kind,
+    name: &Name,
+    old: Option<&StoredObject>,
+) -> Vec<HistoryKey> {
+    let Some(old) = old else {
+        return Vec::new();
+    };
+    further_parts(kind, old.original())
+        .map(|(number, _)| HistoryKey::OldPart(revision, kind, name.clone(), number))
+        .collect()
+}
+
 impl History {
     /// False while the head has its default values, which need no record.
     fn has_head(&self) -> bool {
@@ -94,6 +118,11 @@ impl History {
                     None => Some(Vec::new()),
                 }
             }
+            HistoryKey::OldPart(revision, kind, name, number) => {
+                let old = self.old.get(&(*revision, *kind, name.clone()))?.as_ref()?;
+                further_parts(*kind, old.original())
+                    .find_map(|(other, part)| (other == *number).then(|| part.to_vec()))
+            }
         }
     }
 
@@ -107,11 +136,22 @@ impl History {
             .old
             .keys()
             .map(|(revision, kind, name)| HistoryKey::Old(*revision, *kind, name.clone()));
-        head.chain(consumers_since).chain(events).chain(old)
+        let parts = self.old.iter().flat_map(|((revision, kind, name), old)| {
+            part_keys(*revision, *kind, name, old.as_ref())
+        });
+        head.chain(consumers_since)
+            .chain(events)
+            .chain(parts)
+            .chain(old)
     }
 
     /// Adds a record.
     pub(crate) fn load(&mut self, key: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
+        if let Some(part) = key.strip_prefix(&[OLD_PART]) {
+            self.parts.insert(part.to_vec(), payload.to_vec());
+            return Ok(());
+        }
+
         match HistoryKey::parse(key)? {
             HistoryKey::Head => self.head = read_json(payload)?,
             HistoryKey::ConsumersSince => self.consumers_since = read_json(payload)?,
@@ -120,10 +160,12 @@ impl History {
                 let old = if payload.is_empty() {
                     None
                 } else {
-                    Some(stored_object(kind, record::decode(payload)?))
+                    Some(take_object(kind, key, payload, &mut self.parts)?)
                 };
                 self.insert_old(revision, kind, name, old);
             }
+            // Parts are buffered above.
+            HistoryKey::OldPart(..) => {}
         }
         Ok(())
     }

@@ -430,6 +430,39 @@ fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
 }
 
 #[test]
+fn a_large_old_version_is_stored_in_parts_which_are_dropped_with_it() {
+    let note: String = (0..40_000).map(|number| number.to_string()).collect();
+    let large = Op::Put {
+        kind: Kind::Upstream,
+        name: name("a"),
+        doc: document::canonical(&json!({"targets": [], "note": note})),
+    };
+    let mut log = Log::default();
+    log.change(vec![large]);
+    let revision = log.change(vec![put(Kind::Upstream, "a", 1)]);
+
+    let written = records(&log.history);
+    assert!(written.values().all(|payload| payload.len() < 64 << 10));
+    let mut loaded = History::default();
+    for (key, payload) in &written {
+        loaded.load(key, payload).unwrap();
+    }
+    assert!(loaded.old == log.history.old);
+
+    let is_part = |key: &HistoryKey| matches!(key, HistoryKey::OldPart(..));
+    let parts: Vec<HistoryKey> = log.history.keys().filter(is_part).collect();
+    assert_eq!(parts.len(), 3);
+    assert!(parts.iter().all(|part| log.touched.contains(part)));
+
+    let mut touched = Vec::new();
+    log.history.drop_change(revision, &mut touched);
+    for part in &parts {
+        assert!(touched.contains(part));
+        assert_eq!(log.history.payload(part), None);
+    }
+}
+
+#[test]
 fn large_old_versions_are_dropped_early_but_never_the_newest() {
     let mut log = Log::default();
     let padding = "x".repeat(40 << 20);
