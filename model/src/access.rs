@@ -138,11 +138,12 @@ impl Config {
 
     /// Returns this config without the access that `newer` has revoked. Unlike
     /// [`Self::with_callers_of`], it takes no new callers, because they may need the other objects
-    /// of `newer`.
+    /// of `newer`. It takes all switches, which need no objects.
     #[must_use]
     pub fn with_revocations_of(&self, newer: &Self) -> Self {
         let mut revoked = Self {
             revocations: newer.revocations.clone(),
+            switches: newer.switches.clone(),
             ..self.clone()
         };
         let mut take = |kind: Kind, name: &Name| {

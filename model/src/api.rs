@@ -22,6 +22,7 @@ mod report;
 mod requests;
 mod rollouts;
 mod session;
+mod switches;
 mod tap;
 mod targets;
 mod traffic;
@@ -38,8 +39,8 @@ use serde_json::Value;
 pub use self::{
     cache::*, certificates::*, cluster::*, doctor::*, explain::*, files::*, history::*, keys::*,
     leases::*, login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*,
-    requests::*, rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, unprotected::*,
-    waf::*,
+    requests::*, rollouts::*, session::*, switches::*, tap::*, targets::*, traffic::*, trial::*,
+    unprotected::*, waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};

@@ -18,7 +18,7 @@ pub use self::{
 };
 pub use crate::redacted::Secret;
 use crate::{
-    Drains, Leases, Name, NodeId, Visibility,
+    Leases, Name, NodeId, Switches, Visibility,
     feature::FeatureLevel,
     orders::Orders,
     rollout::{Canaries, DefaultGuard},
@@ -87,8 +87,8 @@ pub struct Cluster {
     pub feature_level: FeatureLevel,
     /// If set, the configuration cannot be changed.
     pub freeze: Option<ConfigFreeze>,
-    /// The targets that get no new requests.
-    pub drains: Drains,
+    /// The drains, the blocked networks and the maintenances.
+    pub switches: Switches,
     /// The targets that have registered themselves.
     pub leases: Leases,
     /// The guard of changes that don't name their own.

@@ -18,9 +18,9 @@ use serde_json::Value;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::{Difference, StoredObject};
 use crate::{
-    AddressList, Certificate, Consumer, Drains, Entry, FloatingIp, Group, Key, Kind, Leases, Name,
+    AddressList, Certificate, Consumer, Entry, FloatingIp, Group, Key, Kind, Leases, Name,
     NamedSecret, Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation,
-    RotatingKey, Route, Sink, Site, Sso, TcpRoute, Team, Upstream,
+    RotatingKey, Route, Sink, Site, Sso, Switches, TcpRoute, Team, Upstream,
     files::Contents,
     host_matches::{self, HostMatchIndex},
     key::{Keys, StoredKey},
@@ -132,8 +132,8 @@ pub struct Config {
     pub(crate) outdated: OrdMap<(Kind, Name), Arc<[u8]>>,
     /// The cluster's secrets that the data plane uses; `None` before the cluster is formed.
     pub cluster_secrets: Option<Arc<Secrets>>,
-    /// The drains of the cluster. Like its secrets, they change without a new revision.
-    pub drains: Drains,
+    /// The switches of the cluster. Like its secrets, they change without a new revision.
+    pub switches: Switches,
     /// The targets that have registered themselves. They also change without a new revision.
     pub leases: Leases,
     /// The progress of canaries. It also changes without a new revision.
@@ -277,8 +277,8 @@ impl Config {
     }
 
     /// Returns this configuration with the parts of `newer` that can revoke access: API keys,
-    /// consumers, revocations, and the keys for tokens and sessions. The drains, the leases and the
-    /// progress of canaries are also the newer ones.
+    /// consumers, revocations, and the keys for tokens and sessions. The switches, the leases and
+    /// the progress of canaries are also the newer ones.
     #[must_use]
     pub fn with_callers_of(&self, newer: &Self) -> Self {
         let mut merged = Self {
@@ -288,7 +288,7 @@ impl Config {
             revocations: newer.revocations.clone(),
             rotating_keys: newer.rotating_keys.clone(),
             cluster_secrets: newer.cluster_secrets.clone(),
-            drains: newer.drains.clone(),
+            switches: newer.switches.clone(),
             leases: newer.leases.clone(),
             canaries: newer.canaries.clone(),
             ..self.clone()

@@ -1,5 +1,5 @@
-//! Drains: targets that get no new requests. They are replicated, but don't create a new revision
-//! of the config (docs/design/upstreams.md#drains).
+//! Drains: targets that get no new requests. They are one kind of [switch](crate::switch)
+//! (docs/design/upstreams.md#drains).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -9,8 +9,10 @@ use crate::{
     Kind, Name, Owner, Revision,
     cluster::{ClusterChange, Role},
     controller::AUTHOR_PREFIX,
+    duration,
     orders::OrderChange,
     rollout::GuardReport,
+    switch::{MaintenanceSubject, SwitchChange},
     usage::{self, QuotaUsage},
 };
 
@@ -182,6 +184,31 @@ impl Subject {
             .chain([Self::object(Kind::Upstream, upstream)])
             .collect()
     }
+
+    /// Names the networks, the host or the route of a switch.
+    fn switches(change: &SwitchChange) -> Vec<Self> {
+        match change {
+            SwitchChange::Block {
+                networks, duration, ..
+            } => {
+                let duration = duration.map_or_else(|| "ever".to_owned(), duration::format);
+                networks
+                    .iter()
+                    .map(|network| Self::new("block", format!("{network} (for {duration})")))
+                    .collect()
+            }
+            SwitchChange::Unblock { networks } => networks
+                .iter()
+                .map(|network| Self::new("block", network))
+                .collect(),
+            SwitchChange::DeleteExpiredBlocks => Vec::new(),
+            SwitchChange::StartMaintenance { scope, .. }
+            | SwitchChange::StopMaintenance { scope } => match &scope.subject {
+                MaintenanceSubject::Host(host) => vec![Self::new("host", host)],
+                MaintenanceSubject::Route(route) => vec![Self::object(Kind::Route, route)],
+            },
+        }
+    }
 }
 
 impl ClusterChange {
@@ -207,6 +234,7 @@ impl ClusterChange {
             Self::Drain { upstream, address } | Self::Undrain { upstream, address } => {
                 Subject::targets(upstream, &[address])
             }
+            Self::Switch { change } => Subject::switches(change),
             Self::Register {
                 upstream, address, ..
             }

@@ -71,7 +71,7 @@ pub fn list(
         orders: _,
         feature_level: _,
         freeze: _,
-        drains: _,
+        switches: _,
         leases: _,
         default_guard: _,
         canaries: _,

@@ -35,7 +35,9 @@ use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
-    cluster::{cluster_parts, has_overlong_id, lease_part, login_part, secrets},
+    cluster::{
+        changed_switch_parts, cluster_parts, has_overlong_id, lease_part, login_part, secrets,
+    },
     history::{Applied, History, HistoryKey, Past, early_entries},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
@@ -259,7 +261,7 @@ impl State {
             for (kind, name) in targets {
                 self.add_object_steps(kind, name, &before, steps);
             }
-            self.revoke_tokens(&change.ops, steps);
+            self.revoke_grants(&change.ops, steps);
 
             let mut contents = self.config.contents.clone();
             let at = Timestamp::from_millis(request.at_ms);
@@ -328,7 +330,7 @@ impl State {
         if has_overlong_id(change) {
             return Some(ClusterOutcome::Refused {
                 code: Code::Invalid,
-                reason: "the id of a token, a wait or a drain is too long".to_owned(),
+                reason: "the id of a token, a wait or a switch is too long".to_owned(),
             });
         }
         if let ClusterChange::LogIn { login, .. } = change
@@ -342,6 +344,15 @@ impl State {
         if let ClusterChange::PutAdminToken { token, .. } = change
             && let Some(team) = &token.team
             && !self.config.has_team_of(token)
+        {
+            return Some(ClusterOutcome::Refused {
+                code: Code::NotFound,
+                reason: format!("there is no team {team}"),
+            });
+        }
+        if let ClusterChange::Switch { change } = change
+            && let Some(team) = change.needed_team()
+            && !self.config.teams.contains_key(team)
         {
             return Some(ClusterOutcome::Refused {
                 code: Code::NotFound,
@@ -378,7 +389,6 @@ impl State {
         });
 
         self.config.cluster_secrets = secrets(&self.cluster);
-        self.config.drains = self.cluster.drains.clone();
         self.config.leases = self.cluster.leases.clone();
         outcome
     }
@@ -416,9 +426,9 @@ impl State {
             .add_event(&event, (subjects, total), None, &self.config, touched);
     }
 
-    /// Deletes the tokens whose team these applied operations have deleted, and the logins whose
-    /// SSO provider they have changed or deleted.
-    fn revoke_tokens(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
+    /// Deletes the tokens and maintenances whose team these applied operations have deleted, and
+    /// the logins whose SSO provider they have changed or deleted.
+    fn revoke_grants(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
         if ops
             .iter()
             .any(|op| matches!(op.kind(), Kind::Sso | Kind::Team))
@@ -429,6 +439,8 @@ impl State {
                 cluster
                     .admin_tokens
                     .retain(|_, token| config.has_team_of(token));
+                let maintenances = &mut cluster.switches.maintenances;
+                maintenances.retain_teams(|team| config.teams.contains_key(team));
             });
         }
     }
@@ -492,7 +504,9 @@ impl State {
         let before = cluster_parts(&self.cluster);
         let old_logins = self.cluster.logins.clone();
         let old_leases = self.cluster.leases.clone();
+        let old_switches = self.cluster.switches.clone();
         let result = change(Arc::make_mut(&mut self.cluster));
+        self.config.switches = self.cluster.switches.clone();
 
         let after = cluster_parts(&self.cluster);
         for part in before.keys().filter(|part| !after.contains_key(*part)) {
@@ -504,7 +518,10 @@ impl State {
             }
         }
 
-        // Logins and leases are not in `cluster_parts`, so they are compared one by one.
+        // Switches, logins and leases are not in `cluster_parts`, so they are compared one by one.
+        for (part, value) in changed_switch_parts(&old_switches, &self.cluster.switches) {
+            steps.push(Step::set(key(CLUSTER, &part), value));
+        }
         for (id, login) in old_logins.changes(&self.cluster.logins) {
             steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
         }

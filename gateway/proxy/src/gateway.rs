@@ -600,7 +600,8 @@ impl Installer {
     fn activate(&self, old: &CompiledConfig, new: CompiledConfig) {
         let before = &old.config;
         let after = &new.config;
-        let drained = before.drains.upstreams().chain(after.drains.upstreams());
+        let drained_before = before.switches.drains.upstreams();
+        let drained = drained_before.chain(after.switches.drains.upstreams());
         let leased = before.leases.upstreams().chain(after.leases.upstreams());
         for upstream in drained.chain(leased).filter_map(|name| new.upstream(name)) {
             upstream.enforce_drains();

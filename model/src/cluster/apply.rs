@@ -106,7 +106,12 @@ impl Cluster {
 
             ClusterChange::Drain { upstream, address } => self.drain(upstream, address)?,
             ClusterChange::Undrain { upstream, address } => {
-                self.drains.remove(upstream, address);
+                self.switches.drains.remove(upstream, address);
+            }
+            ClusterChange::Switch { change } => {
+                self.switches
+                    .apply(change, proposed_at)
+                    .map_err(|limit| Refusal::new(Code::Exhausted, limit))?;
             }
             ClusterChange::Register {
                 upstream,
@@ -377,12 +382,13 @@ impl Cluster {
     }
 
     fn drain(&mut self, upstream: &Name, address: &str) -> Result<(), Refusal> {
-        if self.drains.iter().count() >= DRAINS_MAX && !self.drains.contains(upstream, address) {
+        let drains = &mut self.switches.drains;
+        if drains.iter().count() >= DRAINS_MAX && !drains.contains(upstream, address) {
             let reason = "1,000 targets are already drained: undrain some first";
             return Err(Refusal::new(Code::Exhausted, reason));
         }
 
-        self.drains.insert(upstream.clone(), address.to_owned());
+        drains.insert(upstream.clone(), address.to_owned());
         Ok(())
     }
 }

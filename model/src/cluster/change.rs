@@ -11,6 +11,7 @@ use crate::{
     Code, Name, NodeId, Purge, Revision, Visibility,
     orders::OrderChange,
     rollout::{CanaryProgress, DefaultGuard},
+    switch::SwitchChange,
     usage::QuotaUsage,
 };
 
@@ -149,6 +150,11 @@ pub enum ClusterChange {
         /// The address of the drain.
         address: String,
     },
+    /// Change blocks or maintenances.
+    Switch {
+        /// The change.
+        change: SwitchChange,
+    },
     /// Begin the lease of a target, or replace it. Renewals are not in the log.
     Register {
         /// The upstream of the target.
@@ -230,6 +236,7 @@ impl ClusterChange {
     pub fn is_open_to(&self, visibility: &Visibility, token_id: &str) -> bool {
         match self {
             Self::SetCanary { route, .. } => visibility.includes(route.as_str()),
+            Self::Switch { change } => change.is_open_to(visibility),
             // A logout.
             Self::DeleteAdminToken { id } => id == token_id,
             // A purge has only hashes, so the node that computes them checks the route.

@@ -58,8 +58,9 @@ pub(crate) async fn expire(cluster: &ClusterHandle, is_missing: impl Fn(&Name, &
 }
 
 fn find_missing(cluster: &ClusterHandle, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
-    let drains = cluster.consensus.cluster().borrow().drains.clone();
-    drains
+    let switches = cluster.consensus.cluster().borrow().switches.clone();
+    switches
+        .drains
         .iter()
         .filter(|(upstream, address)| is_missing(upstream, address))
         .map(|(upstream, address)| (upstream.clone(), address.clone()))

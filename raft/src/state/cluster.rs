@@ -1,5 +1,7 @@
 //! The records of the cluster's state besides the config.
 
+mod switches;
+
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use model::{
@@ -8,8 +10,11 @@ use model::{
     config::Secrets,
     feature::FeatureLevel,
     orders::OrderChange,
+    switch::SwitchChange,
 };
 
+pub(super) use self::switches::changed_switch_parts;
+use self::switches::insert_maintenance_part;
 use super::{json, read_json};
 use crate::error::BadRecord;
 
@@ -21,6 +26,7 @@ const ID_BYTES_MAX: usize = 1 << 10;
 /// The first byte of the key suffix of each type of record. These values are stored, and must not
 /// change.
 mod tag {
+    pub(super) const BLOCK: u8 = b'b';
     pub(super) const CANARY: u8 = b'c';
     pub(super) const DRAIN: u8 = b'd';
     pub(super) const EVICTED: u8 = b'e';
@@ -39,6 +45,7 @@ mod tag {
     pub(super) const ADMIN_TOKEN: u8 = b't';
     pub(super) const LOGIN: u8 = b'u';
     pub(super) const ORDER_WAIT: u8 = b'w';
+    pub(super) const MAINTENANCE: u8 = b'x';
     pub(super) const FREEZE: u8 = b'z';
 }
 
@@ -58,6 +65,9 @@ pub(super) fn has_overlong_id(change: &ClusterChange) -> bool {
         | ClusterChange::Order {
             change: OrderChange::Wait { key: id, .. },
         } => id.len() > ID_BYTES_MAX,
+        ClusterChange::Switch {
+            change: SwitchChange::StartMaintenance { scope, .. },
+        } => scope.subject.name().len() > ID_BYTES_MAX,
         _ => false,
     }
 }
@@ -72,8 +82,8 @@ pub(super) fn lease_part(upstream: &Name, address: SocketAddr) -> Vec<u8> {
     tagged(tag::LEASE, format!("{upstream}/{address}"))
 }
 
-/// Splits the cluster state into records, by key suffix (the part after the first byte). Logins and
-/// leases are left out: there are too many to encode them for each change.
+/// Splits the cluster state into records, by key suffix (the part after the first byte). Logins,
+/// leases and switches are left out: there are too many to encode them for each change.
 pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut parts = BTreeMap::new();
     if cluster.feature_level.level > 0 {
@@ -103,12 +113,6 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
         parts.insert(tagged(tag::ORDER_WAIT, key.as_bytes()), json(until_s));
     }
 
-    for drain @ (upstream, address) in cluster.drains.iter() {
-        parts.insert(
-            tagged(tag::DRAIN, format!("{upstream}/{address}")),
-            json(&drain),
-        );
-    }
     if let Some(guard) = &cluster.default_guard {
         parts.insert(vec![tag::DEFAULT_GUARD], json(guard));
     }
@@ -171,8 +175,13 @@ pub(super) fn insert_cluster_part(
         }
         Some((&tag::DRAIN, _)) => {
             let (upstream, address) = read_json(value)?;
-            cluster.drains.insert(upstream, address);
+            cluster.switches.drains.insert(upstream, address);
         }
+        Some((&tag::BLOCK, _)) => {
+            let (network, block) = read_json(value)?;
+            cluster.switches.blocks.insert(network, block);
+        }
+        Some((&tag::MAINTENANCE, id)) => insert_maintenance_part(&mut cluster.switches, id, value)?,
         Some((&tag::LEASE, _)) => {
             let (upstream, address, lease) = read_json(value)?;
             cluster.leases.insert(upstream, address, lease);

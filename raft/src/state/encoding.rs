@@ -7,12 +7,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use cluster_proto::command;
-use model::{Config, Kind, Name, Revision, config::StoredObject};
+use model::{Config, Kind, Name, Revision, Switches, config::StoredObject};
 use prost::Message;
 
 use super::{
     APPLIED, CLUSTER, FILES, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
-    cluster::{cluster_parts, insert_cluster_part, lease_part, login_part, secrets},
+    cluster::{
+        changed_switch_parts, cluster_parts, insert_cluster_part, lease_part, login_part, secrets,
+    },
     json, key, kind_from_byte, object_key, part_key, read_json,
 };
 use crate::{
@@ -142,7 +144,7 @@ impl State {
                 insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
                 // The config has copies of these parts of the cluster.
                 self.config.cluster_secrets = secrets(&self.cluster);
-                self.config.drains = self.cluster.drains.clone();
+                self.config.switches = self.cluster.switches.clone();
                 self.config.leases = self.cluster.leases.clone();
                 self.config.canaries = self.cluster.canaries.clone();
                 self.config.team_starts_s = Arc::new(self.cluster.team_starts_s.clone());
@@ -199,6 +201,9 @@ impl State {
         }
         for lease @ (upstream, address, _) in self.cluster.leases.iter() {
             parts.insert(lease_part(upstream, address), json(&lease));
+        }
+        for (part, value) in changed_switch_parts(&Switches::default(), &self.cluster.switches) {
+            parts.insert(part, value.unwrap_or_default());
         }
         for (part, value) in parts {
             emit(CLUSTER, &part, &value)?;

@@ -288,7 +288,7 @@ fn apply_entries(
 fn is_same_config(old: &Config, new: &Config) -> bool {
     old.revision == new.revision
         && old.cluster_secrets == new.cluster_secrets
-        && old.drains == new.drains
+        && old.switches == new.switches
         && old.leases == new.leases
         && old.canaries == new.canaries
 }
@@ -429,7 +429,10 @@ mod tests {
         assert!(is_same_config(&old, &configs[0]));
 
         configs[0].cluster_secrets = Some(Arc::new(Secrets::single([1; 32])));
-        configs[1].drains.insert(name.clone(), "10.0.0.1:80".into());
+        configs[1]
+            .switches
+            .drains
+            .insert(name.clone(), "10.0.0.1:80".into());
         configs[2]
             .leases
             .insert(name, "10.0.0.1:80".parse().unwrap(), lease);

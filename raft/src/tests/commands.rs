@@ -43,7 +43,7 @@ impl Machine {
         assert_eq!(self.state.cluster, after.cluster, "{change:?}");
         assert_eq!(config.cluster_secrets, after.config.cluster_secrets);
         for config in [config, &after.config] {
-            assert_eq!(config.drains, after.cluster.drains, "{change:?}");
+            assert_eq!(config.switches, after.cluster.switches, "{change:?}");
             assert_eq!(config.leases, after.cluster.leases, "{change:?}");
         }
     }

@@ -87,7 +87,7 @@ impl CompiledConfig {
 
         let old_secrets =
             std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
-        next.compile_context.drains = config.drains.clone();
+        next.compile_context.drains = config.switches.drains.clone();
         next.compile_context.leases = config.leases.clone();
 
         // Each step comes before the objects that refer to its results: certificates, upstreams,
@@ -481,11 +481,16 @@ fn has_same_rules(old: &Config, new: &Config) -> bool {
 
 /// Returns the upstreams whose drains or leases differ.
 fn upstreams_with_changed_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
-    let names = [old, new]
-        .into_iter()
-        .flat_map(|config| config.drains.upstreams().chain(config.leases.upstreams()));
+    let names = [old, new].into_iter().flat_map(|config| {
+        config
+            .switches
+            .drains
+            .upstreams()
+            .chain(config.leases.upstreams())
+    });
     let differs = |name: &&Name| {
-        old.drains.get(name) != new.drains.get(name) || old.leases.get(name) != new.leases.get(name)
+        old.switches.drains.get(name) != new.switches.drains.get(name)
+            || old.leases.get(name) != new.leases.get(name)
     };
     names.filter(differs).cloned().collect()
 }

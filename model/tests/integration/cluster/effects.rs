@@ -156,7 +156,10 @@ fn a_full_list_of_drains_takes_only_repetitions() {
     };
     let mut cluster = formed();
     for number in 1..DRAINS_MAX {
-        cluster.drains.insert(name("a"), number.to_string());
+        cluster
+            .switches
+            .drains
+            .insert(name("a"), number.to_string());
     }
     assert_eq!(refusal(&mut cluster, &drain("b", "1")), None);
     assert_eq!(

@@ -89,6 +89,7 @@ fn has_drain(cluster: &ClusterHandle, upstream: &Name, address: &str) -> bool {
         .consensus
         .cluster()
         .borrow()
+        .switches
         .drains
         .contains(upstream, address)
 }

@@ -98,6 +98,7 @@ pub(super) fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         // A new cluster has no older members, and so never waits for a member that is off.
         ClusterChange::Form { .. } => FeatureLevel::from_number(supported_level().into()),
         ClusterChange::RaiseFeatureLevel { level } => FeatureLevel::from_number((*level).into()),
+        ClusterChange::Switch { .. } => FeatureLevel::from_number(4),
         ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
         | ClusterChange::Remove { .. }
