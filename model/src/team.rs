@@ -4,7 +4,7 @@ mod host_prefixes;
 
 use std::net::IpAddr;
 
-use base::cidr::Cidr;
+use base::{address_set::AddressSet, cidr::Cidr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +101,7 @@ impl Team {
         // The name of an SRV record has no port.
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         if let Ok(ip) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            return self.networks().any(|network| network.contains(ip));
+            return AddressSet::parse_valid(&self.targets).contains(ip);
         }
 
         let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
@@ -110,12 +110,8 @@ impl Team {
             .any(|pattern| HostPattern::new(pattern).contains(&name))
     }
 
-    /// True if one network in `targets` contains all of this network.
+    /// True if `targets` covers all of this network.
     pub(crate) fn allows_network(&self, network: &Cidr) -> bool {
-        self.networks().any(|allowed| allowed.includes(network))
-    }
-
-    fn networks(&self) -> impl Iterator<Item = Cidr> {
-        self.targets.iter().filter_map(|target| target.parse().ok())
+        AddressSet::parse_valid(&self.targets).includes(*network)
     }
 }

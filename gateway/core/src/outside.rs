@@ -8,7 +8,7 @@ mod client;
 mod connector;
 
 pub use client::{HttpClient, RequestOptions};
-pub use connector::{Connector, HttpProxy, ProxyException};
+pub use connector::{Connector, HttpProxy, ProxyException, ProxyExceptions};
 
 #[cfg(test)]
 mod tests;

@@ -401,7 +401,7 @@ pub(crate) fn client_address(
 ) -> ClientAddress {
     let peer = connection.peer.ip();
     if connection.trusted {
-        ClientAddress::behind(peer, headers, &services.settings.options.trusted_proxies)
+        ClientAddress::behind(peer, headers, &services.trusted_proxies)
     } else {
         peer.into()
     }

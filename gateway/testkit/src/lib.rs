@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-use base::clock::Timestamp;
+use base::{address_set::AddressSet, clock::Timestamp};
 use bytes::Bytes;
 use gateway_core::{
     client::client_address::ClientAddress,
@@ -178,7 +178,11 @@ pub fn caller(consumer: &str) -> Option<Caller<'static>> {
 pub fn unreadable_client_address() -> ClientAddress {
     let mut headers = HeaderMap::new();
     headers.insert("x-forwarded-for", HeaderValue::from_static("unknown"));
-    ClientAddress::behind(IpAddr::from([127, 0, 0, 1]), &headers, &[])
+    ClientAddress::behind(
+        IpAddr::from([127, 0, 0, 1]),
+        &headers,
+        &AddressSet::default(),
+    )
 }
 
 /// Returns the address of a client that 10.0.0.5 reports, which is no trusted proxy.

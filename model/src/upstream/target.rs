@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
 
-use base::cidr::Cidr;
+use base::address_set::AddressSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
@@ -97,10 +97,7 @@ impl Target {
 
     /// True if a host with this address may register itself.
     pub fn admits(&self, address: IpAddr) -> bool {
-        self.registered
-            .iter()
-            .filter_map(|network| network.parse::<Cidr>().ok())
-            .any(|network| network.contains(address))
+        AddressSet::parse_valid(&self.registered).contains(address)
     }
 
     /// Returns `hold`, or its default. Kubernetes reports an empty Service only if it is meant to

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use base::cidr::Cidr;
+use base::address_set::AddressSet;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::message::{forwarded::X_FORWARDED_FOR, headers::list_elements};
@@ -72,7 +72,7 @@ impl ClientAddress {
     /// Returns the address of the client behind `peer`, which must be a trusted proxy. This is the
     /// last address in `X-Forwarded-For` that does not belong to a trusted proxy: the client may
     /// have forged the addresses before it.
-    pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
+    pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &AddressSet) -> Self {
         let mut client = Self {
             is_proxy: true,
             ..Self::from(peer)
@@ -89,7 +89,7 @@ impl ClientAddress {
                 return client;
             };
             client.nearest = address;
-            if !trusted_proxies.iter().any(|range| range.contains(address)) {
+            if !trusted_proxies.contains(address) {
                 client.is_proxy = false;
                 client.reported = find_reported(address, nearest_addresses(nearest_first));
                 return client;
@@ -384,7 +384,8 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(X_FORWARDED_FOR, HeaderValue::from_static(line));
-            let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
+            let client =
+                ClientAddress::behind([10, 0, 0, 1].into(), &headers, &AddressSet::default());
             assert_eq!(client.is_hidden(), is_hidden, "{line}");
         }
     }
@@ -436,10 +437,7 @@ mod tests {
 
     #[test]
     fn the_client_is_the_last_address_that_is_no_trusted_proxy() {
-        let trusted = [
-            "10.0.0.0/8".parse().unwrap(),
-            "2001:db8:1::/48".parse().unwrap(),
-        ];
+        let trusted = AddressSet::parse_valid(&["10.0.0.0/8".into(), "2001:db8:1::/48".into()]);
         let proxy: IpAddr = [10, 0, 0, 1].into();
         for (lines, nearest, is_exact) in [
             (&["203.0.113.7"][..], "203.0.113.7", true),
@@ -485,17 +483,18 @@ mod tests {
         for name in names.split(' ') {
             headers.clear();
             headers.insert(name, HeaderValue::from_static("203.0.113.7"));
-            let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
+            let client =
+                ClientAddress::behind([10, 0, 0, 1].into(), &headers, &AddressSet::default());
             assert_eq!(
                 (client.exact(), client.nearest()),
                 (None, IpAddr::from([10, 0, 0, 1]))
             );
         }
         headers.insert(X_FORWARDED_FOR, HeaderValue::from_static("203.0.113.7"));
-        let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
+        let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &AddressSet::default());
         assert_eq!(client.exact(), Some([203, 0, 113, 7].into()));
 
-        let trusted = ["203.0.113.7".parse().unwrap()];
+        let trusted = AddressSet::parse_valid(&["203.0.113.7".into()]);
         let proxy = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &trusted);
         assert_eq!(proxy.exact(), Some([203, 0, 113, 7].into()));
     }

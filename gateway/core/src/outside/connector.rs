@@ -2,7 +2,7 @@
 
 use std::{io, net::IpAddr};
 
-use base::{address::without_brackets, cidr::Cidr};
+use base::{address::without_brackets, address_set::AddressSet, cidr::Cidr};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderValue, Uri};
 use resolver::Resolver;
@@ -26,7 +26,7 @@ pub struct Connector {
     /// The proxy for TLS connections.
     pub proxy: Option<HttpProxy>,
     /// The hosts that are reached without the proxy.
-    pub exceptions: Vec<ProxyException>,
+    pub exceptions: ProxyExceptions,
 }
 
 impl Connector {
@@ -42,7 +42,7 @@ impl Connector {
         let host = without_brackets(host)
             .trim_end_matches('.')
             .to_ascii_lowercase();
-        if is_loopback(&host) || self.exceptions.iter().any(|entry| entry.matches(&host)) {
+        if is_loopback(&host) || self.exceptions.contains(&host) {
             return None;
         }
         self.proxy.as_ref()
@@ -182,13 +182,40 @@ impl ProxyException {
         }
         Some(Self::Domain(domain.to_ascii_lowercase()))
     }
+}
 
-    fn matches(&self, host: &str) -> bool {
-        match self {
-            Self::Domain(domain) => host
-                .strip_suffix(domain.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
-            Self::Network(network) => host.parse::<IpAddr>().is_ok_and(|ip| network.contains(ip)),
+/// All entries of the setting `no_proxy`.
+#[derive(Debug, Clone, Default)]
+pub struct ProxyExceptions {
+    domains: Vec<String>,
+    networks: AddressSet,
+}
+
+impl ProxyExceptions {
+    fn contains(&self, host: &str) -> bool {
+        let is_within = |domain: &String| {
+            let rest = host.strip_suffix(domain.as_str());
+            rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        };
+        let address = host.parse::<IpAddr>();
+        address.is_ok_and(|address| self.networks.contains(address))
+            || self.domains.iter().any(is_within)
+    }
+}
+
+impl FromIterator<ProxyException> for ProxyExceptions {
+    fn from_iter<I: IntoIterator<Item = ProxyException>>(entries: I) -> Self {
+        let mut domains = Vec::new();
+        let mut networks = Vec::new();
+        for entry in entries {
+            match entry {
+                ProxyException::Domain(domain) => domains.push(domain),
+                ProxyException::Network(network) => networks.push(network),
+            }
+        }
+        Self {
+            domains,
+            networks: networks.into_iter().collect(),
         }
     }
 }

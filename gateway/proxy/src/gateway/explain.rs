@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, iter, mem, pin::Pin, time::Duration};
 
-use base::cidr::Cidr;
+use base::{address_set::AddressSet, cidr::Cidr};
 use bytes::Bytes;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Upload},
@@ -224,6 +224,7 @@ impl PolicyDryRun<'_> {
         // client.
         let mut proxies = self.settings.options.trusted_proxies.clone();
         proxies.extend("127.0.0.0/8".parse::<Cidr>().ok());
+        let proxies = AddressSet::from_iter(proxies);
 
         let id = HeaderValue::from_static("explain");
         let memory = Memory::new(self.settings.limits.body_memory);

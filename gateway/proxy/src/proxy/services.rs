@@ -9,7 +9,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Cache};
-use base::{clock::Timestamp, log_writer::LogWriter};
+use base::{address_set::AddressSet, clock::Timestamp, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{
@@ -52,6 +52,10 @@ pub(crate) struct Services {
     /// For futures that outlive the call that creates them.
     pub(super) this: Weak<Self>,
     pub(crate) settings: Arc<Settings>,
+    /// The addresses of the setting with this name.
+    pub(crate) trusted_proxies: AddressSet,
+    /// The addresses of the setting with this name.
+    pub(crate) trusted_identity_proxies: AddressSet,
     pub(crate) deadlines: Rc<Deadlines>,
     /// Sends requests to upstreams.
     pub(crate) client: Rc<upstream::Client>,
@@ -159,11 +163,17 @@ impl Services {
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
 
+        let options = &settings.options;
+        let trusted_proxies = options.trusted_proxies.iter().copied().collect();
+        let trusted_identity_proxies = options.trusted_identity_proxies.iter().copied().collect();
+
         // Without an access log for the node, routes can still turn one on.
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         let is_json = log.json;
         Rc::new_cyclic(|this| Self {
             this: this.clone(),
+            trusted_proxies,
+            trusted_identity_proxies,
             deadlines: client.deadlines.clone(),
             client: Rc::new(client),
             ids: RequestIds::default(),

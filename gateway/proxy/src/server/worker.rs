@@ -226,8 +226,7 @@ impl Worker {
     }
 
     fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
-        let proxies = &self.services.settings.options.trusted_proxies;
-        proxies.iter().any(|range| range.contains(peer))
+        self.services.trusted_proxies.contains(peer)
     }
 
     /// Serves a connection after reading the client's address from the header of the PROXY
@@ -293,10 +292,8 @@ impl Worker {
             guard.slot = Some(slot);
         }
 
-        let identity_proxies = &self.services.settings.options.trusted_identity_proxies;
-        connection.is_identity_trusted = identity_proxies
-            .iter()
-            .any(|range| range.contains(peer.ip()));
+        let identity_proxies = &self.services.trusted_identity_proxies;
+        connection.is_identity_trusted = identity_proxies.contains(peer.ip());
 
         let compiled = self.services.compiled_config();
         // The local address costs a system call, so it is read only if something needs it.

@@ -74,7 +74,7 @@ impl Options {
         Connector {
             resolver,
             proxy: self.http_proxy.clone(),
-            exceptions: self.no_proxy.clone(),
+            exceptions: self.no_proxy.iter().cloned().collect(),
         }
     }
 }

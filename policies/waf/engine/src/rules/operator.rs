@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, ops::Range, sync::Arc};
 
-use base::text_file;
+use base::{address_set::AddressSet, cidr::Cidr, text_file};
 use memchr::memmem;
 
 use super::{
@@ -38,7 +38,7 @@ pub(super) enum Operator {
     /// Compares numbers.
     Number(NumberTest, Template),
     /// `@ipMatch`
-    ClientIn(Arc<[Network]>),
+    ClientIn(Arc<AddressSet>),
     /// `@detectSQLi`
     Sql,
     /// `@detectXSS`
@@ -127,8 +127,8 @@ impl Operator {
             "gt" => Self::Number(NumberTest::Greater, template()?),
             "ge" => Self::Number(NumberTest::GreaterOrEqual, template()?),
             "ipmatch" => {
-                let networks = parameter.split(',').map(Network::parse);
-                Self::ClientIn(networks.collect::<Result<_, _>>()?)
+                let networks = parameter.split(',').map(parse_network);
+                Self::ClientIn(Arc::new(networks.collect::<Result<AddressSet, _>>()?))
             }
             "detectsqli" => Self::Sql,
             "detectxss" => Self::Script,
@@ -205,7 +205,7 @@ impl Operator {
                 .then_some(full_range),
             Self::ClientIn(networks) => {
                 let address: IpAddr = std::str::from_utf8(value).ok()?.parse().ok()?;
-                let is_listed = networks.iter().any(|network| network.contains(address));
+                let is_listed = networks.contains(address);
                 is_listed.then_some(full_range)
             }
             Self::OnlyBytes(allowed) => {
@@ -326,50 +326,11 @@ fn parse_byte_range(text: &str) -> Option<ByteSet> {
     Some(ByteSet::range(first, last))
 }
 
-/// A CIDR range: `10.0.0.0/8`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Network {
-    address: u128,
-    mask: u128,
-}
-
-impl Network {
-    fn parse(text: &str) -> Result<Self, RuleError> {
-        let invalid = || {
-            RuleError::new(format!(
-                "{text:?} is no address; write a list such as 10.0.0.0/8,::1"
-            ))
-        };
-        let (address, prefix) = match text.trim().split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text.trim(), None),
-        };
-        let address: IpAddr = address.parse().map_err(|_| invalid())?;
-
-        let bits_max = if address.is_ipv4() { 32_u32 } else { 128 };
-        let prefix_bits: u32 = match prefix {
-            Some(prefix) => prefix.parse().map_err(|_| invalid())?,
-            None => bits_max,
-        };
-        let host_bits = bits_max.checked_sub(prefix_bits).ok_or_else(invalid)?;
-        // The shift overflows only for `::/0`, whose mask is 0.
-        let mask = u128::MAX.checked_shl(host_bits).unwrap_or_default();
-        Ok(Self {
-            address: address_bits(address) & mask,
-            mask,
-        })
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        address_bits(address) & self.mask == self.address
-    }
-}
-
-/// Converts an address to an integer. IPv4 addresses are mapped to IPv6 (`::ffff:10.0.0.1`), so
-/// that one kind of mask serves both families.
-fn address_bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
+/// Parses an address or a CIDR range: `10.0.0.0/8`.
+fn parse_network(text: &str) -> Result<Cidr, RuleError> {
+    text.trim().parse().map_err(|_| {
+        RuleError::new(format!(
+            "{text:?} is no address; write a list such as 10.0.0.0/8,::1"
+        ))
+    })
 }
