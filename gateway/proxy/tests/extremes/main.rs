@@ -16,6 +16,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 
 mod fields;
+mod maxima;
 mod pairs;
 mod rig;
 mod values;
@@ -68,10 +69,7 @@ async fn try_extremes(is_selected: fn(Shape) -> bool) {
         };
         for (value, bound) in values::outside(field, &ordinary) {
             let violations = rig.check(field, &field.set(&example, &value)).err();
-            // A list of long items reaches the maximum size of an object first.
-            let too_large = format!("but may have at most {}", model::document::OBJECT_BYTES_MAX);
-            let is_expected =
-                |one: &Violation| one.message.contains(&bound) || one.message.ends_with(&too_large);
+            let is_expected = |one: &Violation| one.message.contains(&bound);
             if !violations.iter().flatten().any(is_expected) {
                 rig.failures.push(format!(
                     "{field}: a value just outside {bound:?} gives {violations:?}"

@@ -170,6 +170,20 @@ impl Rig {
         })
     }
 
+    /// Like [`Rig::check`], in a config that also has these objects.
+    pub(crate) fn check_beside(
+        &mut self,
+        objects: &[Op],
+        field: &Field,
+        object: &Value,
+    ) -> Result<Case, Vec<Violation>> {
+        let extended = self.base.with_ops(objects);
+        let base = std::mem::replace(&mut self.base, extended);
+        let checked = self.check(field, object);
+        self.base = base;
+        checked
+    }
+
     /// Installs the config, and sends the requests.
     pub(crate) async fn serve(
         &mut self,

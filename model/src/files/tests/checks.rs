@@ -115,6 +115,18 @@ fn only_a_schema_can_skip_what_is_unsupported() {
 }
 
 #[test]
+fn an_owner_can_have_a_schema_for_each_of_many_services() {
+    let mut config = Config::default();
+    for number in 0..100 {
+        let description = format!("title: service {number}");
+        let files = [("api.yaml", description.as_str())];
+        let spec = json!({"digest": assume(&mut config, &PLATFORM, &files)});
+        assert_accepted(&check(&config, Kind::Schema, &spec));
+        config = config.with_ops(&[put(Kind::Schema, &format!("service-{number}"), &spec)]);
+    }
+}
+
+#[test]
 fn a_schema_or_a_rule_set_may_have_no_private_key() {
     let pem =
         |label: &str| format!("-----BEGIN {label}-----\nhushhushhushhush\n-----END {label}-----");
