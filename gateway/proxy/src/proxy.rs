@@ -38,6 +38,7 @@ pub(crate) mod services;
 pub(crate) mod sinks;
 mod site;
 mod stream_route;
+pub(crate) mod switches;
 mod underscores;
 pub(crate) mod upgrade;
 
@@ -213,6 +214,8 @@ struct Start {
     caller: Option<Box<Caller<'static>>>,
     /// What admission has found in the headers that it cleaned.
     hop: HopInfo,
+    /// True if the chain ends after [`switches::LAST_STAGE_IN_MAINTENANCE`].
+    is_in_maintenance: bool,
     /// The request as the client sent it, if a policy of the route needs that.
     received: Option<Rc<ReceivedRequest>>,
 }
@@ -312,16 +315,23 @@ impl<'a> Flow<'a> {
             // 3.2.4).
             return Ok(Response::new(ResponseBody::empty()));
         }
-        // An ACME HTTP-01 challenge is answered before routing, so no route or policy can block it.
+        // An ACME HTTP-01 challenge is answered before routing, so no route, policy or switch can
+        // block it.
         if let Some(content) = self.services.settings.challenges.content(head.uri.path()) {
             return Ok(Response::new(ResponseBody::full(content.into())));
         }
+        if !removed_headers.is_empty() {
+            self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
+        }
+        self.check_blocks(&head)?;
         self.check_limits(&host)
             .inspect_err(|_| self.record_intended_route(&head))?;
 
         let uri = head.uri.clone();
         let query = uri.query();
-        let (matched, path) = self.route(&head, &host, uri.path(), query)?;
+        let (matched, path) = self
+            .route(&head, &host, uri.path(), query)
+            .map_err(|rejection| self.refuse_unrouted(rejection, &head.headers, &host))?;
         let target = RequestTarget {
             authority,
             host,
@@ -331,13 +341,10 @@ impl<'a> Flow<'a> {
         let route = matched.route;
         gateway_routes::test_faults::trigger_while_serving(&route.name);
 
-        if route.needs_exchange() {
-            if !removed_headers.is_empty() {
-                self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
-            }
-            if let Some(reason) = self.needs_https(&head, matched, &target) {
-                return self.refuse_plain_http(&head, &removed_headers, matched, &target, reason);
-            }
+        if route.needs_exchange()
+            && let Some(reason) = self.needs_https(&head, matched, &target)
+        {
+            return self.refuse_plain_http(&head, &removed_headers, matched, &target, reason);
         }
         let received = route
             .keeps_received_request()
@@ -357,6 +364,9 @@ impl<'a> Flow<'a> {
             received,
             ..Start::default()
         };
+        if let Some(running) = self.find_maintenance(&head.headers, Some(route), &target.host) {
+            return Box::pin(self.serve_maintenance(running, head, matched, &target, start)).await;
+        }
         self.serve(head, matched, &target, start).await
     }
 

@@ -20,6 +20,7 @@ pub mod sinks;
 pub mod site;
 mod spellings;
 mod suffixes;
+mod switches;
 pub mod tcp;
 pub mod teams;
 mod underscores;
@@ -32,7 +33,7 @@ use std::{
 
 use ahash::RandomState;
 use aws_lc_rs::hmac;
-use base::{clock::Timestamp, hash_secret::HashSecret};
+use base::{address_set::AddressSet, clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{
     message::{
         matcher::{Arrival, Head},
@@ -120,6 +121,8 @@ pub struct CompiledConfig {
     pub protected_headers: ProtectedHeaders,
     /// The revoked access tokens.
     revocations: Revocations,
+    /// The addresses of all blocks, also of expired ones.
+    blocked: Arc<AddressSet>,
     /// Changes whenever a caller may have lost access.
     pub access_version: u64,
     /// The certificates, indexed by their hosts.
@@ -217,6 +220,7 @@ impl CompiledConfig {
             private_cookies: Vec::new(),
             protected_headers: ProtectedHeaders::default(),
             revocations: Revocations::new(hasher.clone()),
+            blocked: Arc::default(),
             access_version: 0,
             certificates: Certificates::new(tickets, hasher.clone()),
             tcp: tcp::TcpRoutes::new(hasher),

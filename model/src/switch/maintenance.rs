@@ -191,18 +191,25 @@ impl Maintenances {
     }
 
     /// Returns the maintenance that refuses a request of `client` for `host`, which has no port and
-    /// no final dot. `route` is `None` if no route takes the request. This allocates nothing.
+    /// no final dot. `route` is `None` if no route takes the request. `client` is `None` if the
+    /// address is unknown, so that no exception applies. This allocates nothing.
     ///
     /// Of several, the platform's comes before a team's. Then a route's comes before that of the
     /// most specific host.
-    pub fn find(&self, route: Option<&str>, host: &str, client: IpAddr) -> Option<&Maintenance> {
+    pub fn find(
+        &self,
+        route: Option<&str>,
+        host: &str,
+        client: Option<IpAddr>,
+    ) -> Option<&Maintenance> {
         let owners = [Some(PLATFORM), route.and_then(team_prefix)];
         owners
             .into_iter()
             .flatten()
             .flat_map(|owner| self.of_owner(owner))
             .filter(|maintenance| {
-                maintenance.scope.covers(route, host) && !maintenance.terms.except.contains(client)
+                maintenance.scope.covers(route, host)
+                    && client.is_none_or(|client| !maintenance.terms.except.contains(client))
             })
             .max_by_key(|maintenance| maintenance.scope.precedence())
     }

@@ -150,7 +150,7 @@ fn a_request_gets_the_first_maintenance_that_does_not_exempt_its_client() {
         (Some("shop.a"), "a.example", "10.0.0.2", None),
     ] {
         let maintenances = &switches.maintenances;
-        let found = maintenances.find(route, host, client.parse().unwrap());
+        let found = maintenances.find(route, host, Some(client.parse().unwrap()));
         let found = found.map(|found| found.scope.clone());
         assert_eq!(found, expected.map(scope), "{route:?} {host} {client}");
     }

@@ -308,9 +308,11 @@ impl ErrorResponse {
         }
     }
 
-    /// Returns the code in the problem document, or `None` if the response has another body.
+    /// Returns the code in the problem document, or `None` if the response has another body that
+    /// must stay.
     pub fn problem(&self) -> Option<&'static str> {
-        let has_other_body = self.form.as_ref().is_some_and(|form| form.body.is_some());
+        let form = self.form.as_ref();
+        let has_other_body = form.is_some_and(|form| form.body.is_some() && !form.is_default_body);
         (!has_other_body).then_some(self.reason.code())
     }
 

@@ -6,12 +6,17 @@ const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// True for a page navigation. False for requests from scripts, and for subresources.
 pub fn is_navigation(method: &Method, headers: &HeaderMap) -> bool {
-    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    match text(SEC_FETCH_MODE) {
+    match text(headers, SEC_FETCH_MODE) {
         Some(mode) => mode == "navigate",
-        None => {
-            *method == Method::GET
-                && text(header::ACCEPT).is_some_and(|types| types.contains("text/html"))
-        }
+        None => *method == Method::GET && accepts_html(headers),
     }
+}
+
+/// True if `Accept` names HTML. A wildcard does not count, because most programs send one.
+pub fn accepts_html(headers: &HeaderMap) -> bool {
+    text(headers, header::ACCEPT).is_some_and(|types| types.contains("text/html"))
+}
+
+fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
 }

@@ -45,6 +45,8 @@ pub struct Form {
     pub members: serde_json::Map<String, serde_json::Value>,
     /// A body instead of the problem document, with its content type.
     pub body: Option<(HeaderValue, Bytes)>,
+    /// True if policies may replace `body`, as they may replace a problem document.
+    pub is_default_body: bool,
 }
 
 impl Refusal {

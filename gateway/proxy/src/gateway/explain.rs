@@ -1,6 +1,8 @@
 //! Dry-runs the policies of a route on a request, and explains their decisions. Nothing is counted
 //! or sent to targets.
 
+mod switches;
+
 use std::{borrow::Cow, iter, mem, pin::Pin, time::Duration};
 
 use base::{address_set::AddressSet, cidr::Cidr};
@@ -58,6 +60,7 @@ pub(super) fn explain(
     if is_route_visible && explanation.tcp_route.is_none() && explanation.refused.is_none() {
         explain_policies(compiled, settings, request, &mut explanation);
     }
+    switches::explain(compiled, settings, request, visibility, &mut explanation);
 
     // About a policy of the platform, a team learns only the decision.
     for policy in &mut explanation.policies {
@@ -140,6 +143,14 @@ fn explain_policies(
     }
 }
 
+/// Returns the client of a request with these headers. The simulated peer counts as a trusted
+/// proxy, so that `X-Forwarded-For` can set the client.
+fn simulated_client(settings: &Settings, headers: &HeaderMap) -> ClientAddress {
+    let mut proxies = settings.options.trusted_proxies.clone();
+    proxies.extend("127.0.0.0/8".parse::<Cidr>().ok());
+    ClientAddress::behind(PEER.into(), headers, &AddressSet::from_iter(proxies))
+}
+
 /// Runs the policies of one request.
 struct PolicyDryRun<'p> {
     compiled: &'p CompiledConfig,
@@ -219,13 +230,6 @@ impl PolicyDryRun<'_> {
         policies: &mut [ExplainedPolicy],
     ) -> Variant {
         let mut headers = request.headers.clone();
-
-        // The simulated peer counts as a trusted proxy, so that `X-Forwarded-For` can set the
-        // client.
-        let mut proxies = self.settings.options.trusted_proxies.clone();
-        proxies.extend("127.0.0.0/8".parse::<Cidr>().ok());
-        let proxies = AddressSet::from_iter(proxies);
-
         let id = HeaderValue::from_static("explain");
         let memory = Memory::new(self.settings.limits.body_memory);
         let mut body =
@@ -238,7 +242,7 @@ impl PolicyDryRun<'_> {
             path,
             pattern: &matched.route.matches[matched.index].path,
             query: request.query.as_deref(),
-            client: ClientAddress::behind(PEER.into(), &headers, &proxies),
+            client: simulated_client(self.settings, &headers),
             headers: &mut headers,
             body: &mut body,
             arrival: request.arrival,

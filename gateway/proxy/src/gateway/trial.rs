@@ -29,6 +29,7 @@ use model::{
     Config, Entry, Name, Objects, Revision, Route, Visibility,
     api::{ExplainRequest, ListFailedRequests, Trial, TrialRequest},
     route::{Listener, UpstreamCall, UpstreamCallMut},
+    switch::{Blocks, Maintenances},
 };
 use policy::Catalog;
 use serde_json::json;
@@ -438,8 +439,10 @@ fn relay_header_value(secret: &str, upstream: &Name) -> String {
 /// The config of the relay gateway: a route for each upstream, which a header selects.
 fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, TrialError> {
     let mut relay = config_with_only_route(config, None);
-    // The required policies have already run in the first gateway.
+    // The required policies, blocks and maintenances have already applied in the first gateway.
     relay.requirements = Objects::default();
+    relay.switches.blocks = Blocks::default();
+    relay.switches.maintenances = Maintenances::default();
     for UpstreamCall { upstream, .. } in route.calls() {
         let spec = json!({
             "match": [

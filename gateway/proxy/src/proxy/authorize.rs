@@ -28,7 +28,7 @@ use upstream::retry::ClientMethod;
 
 use super::{
     Flow, Rejection, RequestTarget, Start, background::RouteChain, client_body::Ending,
-    decoded_size, owned_streams::CallerId,
+    decoded_size, owned_streams::CallerId, switches::LAST_STAGE_IN_MAINTENANCE,
 };
 
 /// The timeout for each wait of a policy.
@@ -122,7 +122,12 @@ impl Flow<'_> {
         exchange.caller = start.caller.map(|caller| *caller);
         exchange.received = remaining.received.as_deref();
 
-        let policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange);
+        let is_in_maintenance = start.is_in_maintenance;
+        let policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange)
+            .filter(move |policy| {
+                !is_in_maintenance
+                    || policy.is_none_or(|policy| policy.stage <= LAST_STAGE_IN_MAINTENANCE)
+            });
         let deadlines = &self.services.deadlines;
         let outcome = run_policies(
             deadlines,
@@ -147,6 +152,7 @@ impl Flow<'_> {
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions()
             && matches!(outcome, Ok(None))
+            && !is_in_maintenance
         {
             // Boxing keeps this rare step out of the future of every request.
             match Box::pin(self.services.find_candidates(conditions, &mut exchange)).await {

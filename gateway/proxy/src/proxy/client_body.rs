@@ -365,6 +365,7 @@ impl Body for ClientBody {
         match &frame {
             Some(Ok(frame)) => exchange.record_frame(frame, body),
             Some(Err(BodyError::Timeout)) => exchange.reason = Some(Reason::ResponseTimeout),
+            Some(Err(BodyError::Revoked)) => exchange.reason = Some(Reason::AccessEnded),
             Some(Err(BodyError::Gateway(error))) => exchange.reason = Some(error.reason),
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),
             None => {}

@@ -202,8 +202,8 @@ impl Flow<'_> {
             *response.body_mut() = ResponseBody::empty();
         }
         // A shared response is watched only after the hooks, so that one caller's loss of access
-        // does not end it for the others.
-        if self.hooks.is_response_shared() {
+        // does not end it for the others. A cache also streams its large responses.
+        if self.hooks.is_response_shared() || (self.is_from_policy && !response.body().is_full()) {
             self.watch_access(response.body_mut());
         }
 

@@ -50,7 +50,7 @@ pub(super) struct RequestHandle<'a> {
     sent: Option<PathAndQuery>,
     /// The normalized path, if it differs from the path of `sent`.
     normalized_path: Option<CompactString>,
-    client: ClientAddress,
+    pub(super) client: ClientAddress,
     /// The time that the policies have seen, if any has run.
     judged_at: Option<Timestamp>,
     /// The headers, if a policy judges streams by them.

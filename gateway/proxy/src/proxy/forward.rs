@@ -547,10 +547,11 @@ impl Flow<'_> {
         let owner = Owner {
             request: handle
                 .and_then(|handle| handle.keep(self.compiled, self.connection, caller.as_ref())),
+            client: handle.map(|handle| handle.client.clone()),
             caller,
             chain: self.connection.chain().cloned(),
         };
-        if owner.request.is_none() && owner.caller.is_none() && owner.chain.is_none() {
+        if owner.client.is_none() && owner.caller.is_none() && owner.chain.is_none() {
             return None;
         }
         Some(self.services.watch_stream(owner, self.compiled))

@@ -2,8 +2,8 @@
 //!
 //! A request is only checked when it arrives, but a WebSocket or a stream of events can stay open
 //! for days. So each worker checks the callers of its open streams again after a change of API
-//! keys, consumers, revocations, certificates, or the cluster's keys for tokens and sessions, and
-//! when an API key expires. Policies judge the stream's [`FirstRequest`] again.
+//! keys, consumers, revocations, certificates, blocks, or the cluster's keys for tokens and
+//! sessions, and when an API key expires. Policies judge the stream's [`FirstRequest`] again.
 
 use std::{
     borrow::Cow,
@@ -19,6 +19,7 @@ use base::clock::Timestamp;
 use bytes::Bytes;
 use compact_str::CompactString;
 use gateway_core::{
+    client::client_address::ClientAddress,
     message::body::{BodyError, BodyStream, ResponseBody},
     tls::ClientChain,
 };
@@ -96,8 +97,10 @@ impl CallerId {
 /// The request and the credentials on which an open stream depends.
 #[derive(Debug)]
 pub(super) struct Owner {
-    /// `None` for a background request, and on a route that the gateway adds itself.
+    /// `None` for a background request, and on a TCP route or a route that the gateway adds itself.
     pub(super) request: Option<FirstRequest>,
+    /// `None` for a background request.
+    pub(super) client: Option<ClientAddress>,
     pub(super) caller: Option<CallerId>,
     /// The client's certificate chain, with mTLS.
     pub(super) chain: Option<Rc<ClientChain>>,
@@ -105,6 +108,11 @@ pub(super) struct Owner {
 
 impl Owner {
     fn has_access(&self, compiled: &CompiledConfig, now: Timestamp) -> bool {
+        if let Some(client) = &self.client
+            && compiled.find_block(client, now).is_some()
+        {
+            return false;
+        }
         if let Some(caller) = &self.caller
             && !caller.has_access(compiled, now)
         {
@@ -214,6 +222,11 @@ impl OwnedStreams {
 }
 
 impl OwnedStream {
+    /// True if the caller has lost access.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.is_revoked.get()
+    }
+
     /// Records that the caller has lost access, and wakes the task of the stream.
     fn revoke(&self) {
         self.is_revoked.set(true);
@@ -242,7 +255,7 @@ impl OwnedStream {
 }
 
 /// Polls a future to completion. Returns `None` if the stream's caller loses access first.
-pub(super) fn unless_revoked<F: Future>(
+pub(crate) fn unless_revoked<F: Future>(
     stream: Option<Rc<OwnedStream>>,
     mut future: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {
@@ -338,6 +351,7 @@ mod tests {
         };
         Owner {
             request: None,
+            client: None,
             caller: Some(caller.into()),
             chain: None,
         }

@@ -136,7 +136,7 @@ impl<'a> Flow<'a> {
     }
 
     /// Returns the response of a policy, converted for a gRPC client if necessary.
-    fn respond_from_policy(
+    pub(super) fn respond_from_policy(
         &mut self,
         mut response: Response<ResponseBody>,
     ) -> Response<ResponseBody> {

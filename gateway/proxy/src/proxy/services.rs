@@ -219,6 +219,17 @@ impl Services {
         })
     }
 
+    /// Watches a connection of a TCP route, which only a block can end.
+    pub(crate) fn watch_connection(&self, connection: &Connection) -> Rc<OwnedStream> {
+        let owner = Owner {
+            request: None,
+            client: Some(connection.peer.ip().into()),
+            caller: None,
+            chain: None,
+        };
+        self.watch_stream(owner, &self.compiled_config())
+    }
+
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
         self.judge_streams(Timestamp::now());

@@ -27,7 +27,7 @@ pub(crate) mod explain;
 pub(crate) mod hello;
 mod session;
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{pin::pin, rc::Rc, sync::Arc, time::Duration};
 
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
@@ -44,6 +44,7 @@ use upstream::forward::stream;
 
 use crate::{
     proxy::{
+        owned_streams::unless_revoked,
         relay::{Preamble, Relay},
         services::Services,
     },
@@ -248,6 +249,12 @@ async fn forward(
     connection.watch.become_tunnel();
     session.set_route(&route);
 
+    let watched = services.watch_connection(&connection);
+    if watched.is_revoked() {
+        session.end = End::Blocked;
+        return;
+    }
+
     // A limit of 0 means no limit.
     let max = route.spec.connections_max;
     let slot = if max == 0 {
@@ -327,7 +334,9 @@ async fn forward(
         route.spec.idle_timeout,
     );
     drop(route);
-    session.end = relay
-        .run(&services, |relay| session.record_bytes(relay.bytes()))
-        .await;
+    let end = {
+        let running = pin!(relay.run(&services, |relay| session.record_bytes(relay.bytes())));
+        unless_revoked(Some(watched), running).await
+    };
+    session.end = end.unwrap_or(End::Blocked);
 }

@@ -145,6 +145,7 @@ impl CompiledConfig {
         }
         next.install_consumers(config);
         next.install_revocations(config);
+        next.install_blocks(config);
 
         // A caller may have lost access.
         if !has_same_callers(&self.config, config)

@@ -79,6 +79,11 @@ fn logged_reason(outcome: &Outcome) -> Option<Reason> {
         return None;
     }
 
+    // This 503 is intended.
+    if reason == Reason::Maintenance {
+        return None;
+    }
+
     // The status alone would miss gRPC calls and aborted responses, which have 200.
     let has_failed = outcome.status.is_server_error() || reason.fault() != Fault::Client;
     has_failed.then_some(reason)
@@ -102,6 +107,7 @@ mod tests {
             (500, Some(Reason::ClientGone), false),
             (500, Some(Reason::GrpcError), false),
             (500, Some(Reason::Panic), false),
+            (503, Some(Reason::Maintenance), false),
             (404, Some(Reason::NoRoute), false),
         ] {
             let outcome = Outcome {

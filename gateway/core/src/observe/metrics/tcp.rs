@@ -41,6 +41,8 @@ pub enum End {
     HelloTimeout,
     /// The client has closed the connection before it sent a ClientHello.
     Gone,
+    /// The client's address is blocked.
+    Blocked,
     /// The TCP route has reached its limit of connections.
     Limited,
     /// The upstream has reached its limit of connections.
