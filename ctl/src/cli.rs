@@ -10,7 +10,7 @@ use model::api::WaitFor;
 
 use crate::{
     command::{
-        apply, audit, cache, certificate, cluster, console,
+        address_list, apply, audit, cache, certificate, cluster, console,
         consumer::ConsumerSpec,
         context, doctor, export,
         floating_ip::FloatingIpSpec,
@@ -182,6 +182,9 @@ Examples:
     /// WAF rule sets, such as the OWASP Core Rule Set.
     #[command(subcommand)]
     RuleSet(rule_set::Command),
+    /// Lists of networks or countries, for policies that allow or deny addresses.
+    #[command(subcommand)]
+    AddressList(address_list::Command),
     /// Show the rate limits that are closest to being reached, or reset them.
     Limits(limits::Limits),
     /// Show the state and the open requests of upstream targets.
@@ -354,6 +357,7 @@ impl Command {
             Command::Doctor(command) => command.run(global).await,
             Command::Schema(command) => command.run(global).await,
             Command::RuleSet(command) => command.run(global).await,
+            Command::AddressList(command) => command.run(global).await,
             Command::Import(command) => command.run(global),
             Command::Limits(limits) => limits.run(global).await,
             Command::Targets(targets) => targets.run(global).await,

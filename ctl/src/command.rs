@@ -3,6 +3,7 @@
 //! The modules must not import each other in a circle. Shared formatting belongs in `output`, and
 //! shared parsing in `input`.
 
+pub(crate) mod address_list;
 pub(crate) mod apply;
 pub(crate) mod audit;
 mod browser;

@@ -32,7 +32,7 @@ pub struct AddressList {
     pub digest: Option<Digest>,
     /// The countries to take from a database, as codes of ISO 3166 such as `AT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = COUNTRIES_MAX), extend("x-text" = "plain"))]
+    #[schemars(length(max = COUNTRIES_MAX), inner(length(max = 2)), extend("x-text" = "plain"))]
     pub countries: Vec<String>,
     /// What happens to private and loopback ranges. By default, a list that has them can't deny.
     #[serde(default, skip_serializing_if = "Option::is_none")]

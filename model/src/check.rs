@@ -6,6 +6,7 @@
 //! `ownership` and `boundaries` keep the objects of different owners apart. `empty_keys` refuses
 //! keys without a value in objects of all kinds.
 
+mod address_list;
 mod alias;
 mod balance;
 mod boundaries;
@@ -169,6 +170,11 @@ pub fn check_applied(
             && let Some(site) = after.sites.get(name)
         {
             files::check_site([before, after], name, &site.spec, &mut violations);
+        }
+        if *kind == Kind::AddressList
+            && let Some(list) = after.address_lists.get(name)
+        {
+            address_list::check([before, after], name, &list.spec, &mut violations);
         }
 
         // The remaining rules don't apply to objects that a Kubernetes controller generates. In the

@@ -19,8 +19,8 @@ export type ShownCertificate = {
   leaf?: { subject: string; issuer: string; hosts: string[]; not_before_s: number; not_after_s: number };
 };
 
-/** A schema or a rule set as the admin API shows it: the size of each file in bytes. */
-export type ShownFiles = { files: Record<string, number> };
+/** A schema, a rule set or an address list as the admin API shows it: the size of each file in bytes. */
+export type ShownFiles = { files: Record<string, number>; networks?: number };
 
 /** A site as the admin API shows it, with the number of its files and their total size. */
 export type ShownSite = { digest: string; file_count: number; bytes: number };
@@ -56,5 +56,6 @@ export interface Specs {
   schemas: ShownFiles;
   rule_sets: ShownFiles;
   sites: ShownSite;
+  address_lists: ShownFiles;
   revocations: object;
 }

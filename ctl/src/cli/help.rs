@@ -46,7 +46,10 @@ const GROUPS: [(&str, &str); 5] = [
         "Routing",
         "route tcp-route upstream site registry policy requirement certificate schema rule-set sink",
     ),
-    ("Access", "consumer group key secret revocation issuer"),
+    (
+        "Access",
+        "consumer group key secret revocation issuer address-list",
+    ),
     (
         "Config",
         "plan apply export edit import history diff revert rollback confirm rollout",

@@ -92,8 +92,13 @@ async fn export_all_owners(client: &Client) -> Result<Value, CommandError> {
                 ..ListObjects::new(kind)
             };
             let objects = match Box::pin(list_with(client, list)).await {
-                // 0.4.0 has no sites.
-                Err(error) if kind == Kind::Site && error.exit == NOT_FOUND => continue,
+                // 0.4.0 has no sites and no address lists.
+                Err(error)
+                    if matches!(kind, Kind::Site | Kind::AddressList)
+                        && error.exit == NOT_FOUND =>
+                {
+                    continue;
+                }
                 listing => listing?.items,
             };
             for object in objects {

@@ -1,4 +1,4 @@
-//! The commands that `gwctl schema`, `gwctl rule-set` and `gwctl site` share.
+//! The commands that `gwctl schema`, `rule-set`, `site` and `address-list` share.
 
 mod download;
 
@@ -6,16 +6,21 @@ use std::path::PathBuf;
 
 use clap::Args;
 use model::{
-    Kind,
-    api::{CommonParameters, FilesRequest, Object, PutRuleSet, PutSchema, WriteResult},
+    Kind, Name,
+    api::{
+        ApplyRequest, CommonParameters, FilesRequest, Object, ObjectSpec, PutObject, PutRuleSet,
+        PutSchema, WriteResult,
+    },
     files::Texts,
 };
-use serde_json::Value;
+use model_files::LocalFiles;
+use serde_json::{Value, json};
 
 use crate::{
-    client::Call,
+    client::{Call, Client},
     command::{
-        object::{delete_request, list, show},
+        object::{delete_request, fetch_latest, fetch_team, list, show},
+        upload::DocumentChange,
         write::{GuardOptions, WriteOptions},
     },
     error::CommandError,
@@ -29,7 +34,7 @@ use crate::{
 };
 
 /// The fields that a node adds to an object, to describe its files.
-const FACTS: [&str; 3] = ["files", "file_count", "bytes"];
+const FACTS: [&str; 4] = ["files", "file_count", "bytes", "networks"];
 
 /// The options that `set` has for all kinds with files.
 #[derive(Debug, Args)]
@@ -60,6 +65,82 @@ impl SetOptions {
         } else {
             self.guard_options.report(global, result).await
         }
+    }
+}
+
+/// The object that `set` gives new files, for a site or an address list.
+pub(crate) struct Edit<'c> {
+    client: &'c Client,
+    /// Its fields, which the command's options change.
+    pub(crate) spec: Value,
+    /// The revision of its last change, or `None` for a new object.
+    revision: Option<u64>,
+}
+
+impl<'c> Edit<'c> {
+    /// Fetches the object, if it exists.
+    pub(crate) async fn begin(
+        client: &'c Client,
+        kind: Kind,
+        name: &Name,
+    ) -> Result<Self, CommandError> {
+        let stored = fetch_latest(client, kind, name.as_str()).await?;
+        Ok(Self {
+            client,
+            revision: stored.as_ref().map(|object| object.changed.0),
+            spec: stored.map_or_else(|| json!({}), own_fields),
+        })
+    }
+
+    /// Uploads the missing files and writes the object, or only shows the plan.
+    pub(crate) async fn store(
+        mut self,
+        global: &Global,
+        local: &LocalFiles,
+        options: &SetOptions,
+    ) -> Result<(), CommandError> {
+        field::put(&mut self.spec, &["digest"], json!(local.digest()));
+
+        // Only a document has a dry run.
+        let mut document = json!({"version": 1});
+        document[local.kind.plural()][local.name.as_str()] = self.spec.clone();
+        let change = DocumentChange {
+            client: self.client,
+            request: ApplyRequest {
+                document: document.to_string(),
+                prune: false,
+                keep: Vec::new(),
+                dry_run: false,
+                versions: Vec::new(),
+            },
+            files: std::slice::from_ref(local),
+            parameters: CommonParameters {
+                team: fetch_team(global, self.client, local.name.as_str()).await,
+                ..options.parameters(global)
+            },
+            base: None,
+        };
+        if options.dry_run {
+            let planned = change.plan().await?;
+            return options.report(global, &planned).await;
+        }
+
+        // The precondition is only about this object, so other changes can go on during the upload.
+        let write = |mut parameters: CommonParameters| {
+            parameters.team = None;
+            let put = PutObject {
+                kind: local.kind,
+                name: local.name.clone(),
+            };
+            let call = Call::new(&put, &ObjectSpec(self.spec), &parameters);
+            if self.revision.is_some() {
+                call.if_match(self.revision)
+            } else {
+                call.if_missing()
+            }
+        };
+        let applied = Box::pin(change.upload_and_send(write)).await?;
+        options.report(global, &applied).await
     }
 }
 

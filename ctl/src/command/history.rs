@@ -111,6 +111,9 @@ struct ObjectFilter {
     /// Only changes of this rule set.
     #[arg(long, value_name = "NAME")]
     rule_set: Option<Name>,
+    /// Only changes of this address list.
+    #[arg(long, value_name = "NAME")]
+    address_list: Option<Name>,
     /// Only changes of this registry.
     #[arg(long, value_name = "NAME")]
     registry: Option<Name>,
@@ -140,6 +143,7 @@ impl History {
             site: self.object.site,
             schema: self.object.schema,
             rule_set: self.object.rule_set,
+            address_list: self.object.address_list,
             registry: self.object.registry,
         };
         let report = client.call(&list).await?;

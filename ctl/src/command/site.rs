@@ -3,21 +3,12 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use model::{
-    Kind,
-    api::{ApplyRequest, CommonParameters, Object, ObjectSpec, PutObject},
-    duration,
-};
+use model::{Kind, api::Object, duration};
 use model_files::LocalFiles;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
-    client::Call,
-    command::{
-        files,
-        object::{fetch_latest, fetch_team, list},
-        upload::DocumentChange,
-    },
+    command::{files, object::list},
     error::CommandError,
     global::Global,
     input::{field, parse_name},
@@ -92,55 +83,13 @@ impl Set {
     async fn run(&self, global: &Global) -> Result<(), CommandError> {
         let name = parse_name(&self.name)?;
         let mut warnings = Vec::new();
-        let local = LocalFiles::read(Kind::Site, name.clone(), &self.path, &mut warnings)?;
+        let local = LocalFiles::read(Kind::Site, name, &self.path, &Value::Null, &mut warnings)?;
         output::warn(&warnings);
 
         let client = global.client()?;
-        let stored = fetch_latest(&client, Kind::Site, name.as_str()).await?;
-        let revision = stored.as_ref().map(|site| site.changed.0);
-        let mut spec = stored.map_or_else(|| json!({}), files::own_fields);
-        field::put(&mut spec, &["digest"], json!(local.digest()));
-        self.change(&mut spec);
-
-        // Only a document has a dry run.
-        let document = json!({"version": 1, "sites": {name.as_str(): spec}});
-        let change = DocumentChange {
-            client: &client,
-            request: ApplyRequest {
-                document: document.to_string(),
-                prune: false,
-                keep: Vec::new(),
-                dry_run: false,
-                versions: Vec::new(),
-            },
-            files: std::slice::from_ref(&local),
-            parameters: CommonParameters {
-                team: fetch_team(global, &client, name.as_str()).await,
-                ..self.options.parameters(global)
-            },
-            base: None,
-        };
-        if self.options.dry_run {
-            let planned = change.plan().await?;
-            return self.options.report(global, &planned).await;
-        }
-
-        // The precondition is only about this site, so other changes can go on during the upload.
-        let write = |mut parameters: CommonParameters| {
-            parameters.team = None;
-            let put = PutObject {
-                kind: Kind::Site,
-                name,
-            };
-            let call = Call::new(&put, &ObjectSpec(spec), &parameters);
-            if revision.is_some() {
-                call.if_match(revision)
-            } else {
-                call.if_missing()
-            }
-        };
-        let applied = Box::pin(change.upload_and_send(write)).await?;
-        self.options.report(global, &applied).await
+        let mut edit = files::Edit::begin(&client, Kind::Site, &local.name).await?;
+        self.change(&mut edit.spec);
+        Box::pin(edit.store(global, &local, &self.options)).await
     }
 
     /// Applies the options to `spec`, and keeps all other fields.

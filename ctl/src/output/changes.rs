@@ -207,6 +207,12 @@ fn format_fields(step: &Step) -> String {
 
 /// Counts the changed files of a step, and names the first ones if it `is_detailed`.
 fn format_files(files: &FileChanges, is_detailed: bool) -> String {
+    if let Some(networks) = &files.networks {
+        let before = number::count(networks.before as u64);
+        let after = number::count(networks.after as u64);
+        return format!("  networks: {before} before, {after} after\n");
+    }
+
     let total = files.added + files.changed + files.deleted;
     let mut text = match total {
         0 => return String::new(),

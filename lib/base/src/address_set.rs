@@ -11,7 +11,7 @@ use std::{
     sync::LazyLock,
 };
 
-pub use self::text::LineError;
+pub use self::text::{LineError, count_lines};
 use crate::cidr::Cidr;
 
 /// A set of IP addresses. Sets with the same addresses are equal, however their networks were

@@ -154,9 +154,10 @@ impl Draft {
             let FileReference {
                 kind, name, path, ..
             } = reference;
-            match LocalFiles::read(*kind, name.clone(), path, &mut warnings) {
+            let spec = &mut document[kind.plural()][name.as_str()];
+            match LocalFiles::read(*kind, name.clone(), path, spec, &mut warnings) {
                 Ok(local) => {
-                    if let Value::Object(fields) = &mut document[kind.plural()][name.as_str()] {
+                    if let Value::Object(fields) = spec {
                         fields.remove(FROM);
                         fields.insert(DIGEST.to_owned(), local.digest().to_string().into());
                     }

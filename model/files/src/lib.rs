@@ -1,7 +1,7 @@
 //! Reads config documents from files, folders and standard input, for `gwctl` and `gwnode`.
 //!
 //! [`document`] merges them, and replaces the tags `!value` and `!sub`. [`Origins`] finds the file
-//! and line of an error. [`LocalFiles`] reads the site, schema or rule set that a `from` names.
+//! and line of an error. [`LocalFiles`] reads the files that a `from` names.
 
 mod document;
 pub mod folder;
@@ -92,6 +92,17 @@ pub fn is_stdin_read() -> bool {
     IS_STDIN_READ.load(Ordering::Relaxed)
 }
 
+/// Records that standard input is read. Fails the second time.
+fn claim_stdin() -> Result<(), Error> {
+    let was_read = IS_STDIN_READ.swap(true, Ordering::Relaxed);
+    if was_read {
+        return Err(Error::usage(
+            "only one option can be `-`, because standard input can only be read once",
+        ));
+    }
+    Ok(())
+}
+
 /// Reads a text file, or standard input for `-`.
 ///
 /// # Errors
@@ -101,12 +112,7 @@ pub fn read(path: &str) -> Result<String, Error> {
         return text_file::read(path).map_err(|error| Error::unreadable(path, &error));
     }
 
-    let was_read = IS_STDIN_READ.swap(true, Ordering::Relaxed);
-    if was_read {
-        return Err(Error::usage(
-            "only one option can be `-`, because standard input can only be read once",
-        ));
-    }
+    claim_stdin()?;
     text_file::read_from(io::stdin()).map_err(|error| Error::unreadable("standard input", &error))
 }
 

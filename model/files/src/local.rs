@@ -1,6 +1,6 @@
-//! Reads the files of a site, a schema or a rule set from the local disk, and says where each of
-//! their chunks is.
+//! Reads the files of an object from the local disk, and says where each of their chunks is.
 
+mod address_list;
 mod site;
 mod texts;
 
@@ -13,9 +13,12 @@ use std::{
 };
 
 use model::{
-    Config, Kind, Name,
+    AddressList, Config, Kind, Name,
+    address_list::NETWORKS_FILE,
+    document::read_as,
     files::{Chunk, Digest, EncodedList, File, FileList, Texts},
 };
+use serde_json::Value;
 
 pub use self::texts::read_texts;
 use crate::Error;
@@ -42,8 +45,8 @@ enum Location {
 }
 
 impl LocalFiles {
-    /// Reads and checks the file or folder at `path`. Adds a warning for each file that is left
-    /// out, but may have been meant.
+    /// Reads and checks the file or folder at `path`, for an object with the fields `spec`. Adds a
+    /// warning for each file that is left out, but may have been meant.
     ///
     /// # Errors
     /// The files can't be read, exceed a limit, or must not be uploaded.
@@ -51,12 +54,20 @@ impl LocalFiles {
         kind: Kind,
         name: Name,
         path: &Path,
+        spec: &Value,
         warnings: &mut Vec<String>,
     ) -> Result<Self, Error> {
         let mut collected = Collected::default();
         if kind.has_texts() {
             let paths = [path.display().to_string()];
             collected.add_texts(&read_texts(kind, &paths, warnings)?)?;
+        } else if kind == Kind::AddressList {
+            let list: AddressList = read_as("", spec).map_err(|violations| {
+                let problems = Vec::from_iter(violations.iter().map(ToString::to_string));
+                Error::invalid(problems.join("; "))
+            })?;
+            let lines = address_list::read(path, &list)?;
+            collected.add_texts(&Texts::from([(NETWORKS_FILE.to_owned(), lines)]))?;
         } else {
             site::read(path, &mut collected)?;
         }
@@ -161,6 +172,9 @@ impl LocalFiles {
 /// # Errors
 /// A folder can't be listed, or has an entry that must not be uploaded.
 pub(crate) fn find_files(kind: Kind, path: &Path) -> Result<Vec<PathBuf>, Error> {
+    if kind == Kind::AddressList {
+        return address_list::find(path);
+    }
     let found = if kind.has_texts() {
         texts::find(path)?
     } else {
@@ -244,7 +258,8 @@ mod tests {
     use super::*;
 
     fn read(kind: Kind, path: &Path) -> LocalFiles {
-        LocalFiles::read(kind, Name::new("a").unwrap(), path, &mut Vec::new()).unwrap()
+        let name = Name::new("a").unwrap();
+        LocalFiles::read(kind, name, path, &Value::Null, &mut Vec::new()).unwrap()
     }
 
     #[test]

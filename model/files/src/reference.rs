@@ -1,4 +1,4 @@
-//! The field `from`, with which a document names the files of a site, a schema or a rule set.
+//! The field `from`, with which a document names the files of an object.
 
 use std::{
     fs,

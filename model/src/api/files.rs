@@ -1,4 +1,4 @@
-//! Operations on the files of schemas, rule sets and sites (docs/reference/files.md#uploads).
+//! Operations on the files of the config (docs/reference/files.md#uploads).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -59,9 +59,9 @@ crate::operations! {
         pub object: Name,
     }: DELETE "/v1/uploads/{digest}", Operator => 204, admits_teams = true;
 
-    /// List the files of a schema, a rule set or a site.
+    /// List the files of an object.
     ListFiles {
-        /// `schemas`, `rule_sets` or `sites`.
+        /// `schemas`, `rule_sets`, `sites` or `address_lists`.
         pub kind: Kind,
         /// The name of the object.
         pub name: Name,
@@ -70,7 +70,7 @@ crate::operations! {
 
     /// Get chunks of the files of an object. The response has the first ones, up to 4 MiB.
     GetChunks {
-        /// `schemas`, `rule_sets` or `sites`.
+        /// `schemas`, `rule_sets`, `sites` or `address_lists`.
         pub kind: Kind,
         /// The name of the object.
         pub name: Name,
@@ -148,6 +148,18 @@ pub struct FileChanges {
     /// The deleted files that a site still serves, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_assets: Option<KeptAssets>,
+    /// For an address list, the number of its networks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub networks: Option<NetworkCounts>,
+}
+
+/// The number of networks in an address list, which is 0 without the list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkCounts {
+    /// The number before the write.
+    pub before: usize,
+    /// The number after the write.
+    pub after: usize,
 }
 
 /// Deleted files below `assets`, which a site still serves for open tabs.

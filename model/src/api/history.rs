@@ -44,6 +44,8 @@ crate::operations! {
         pub schema: Option<Name>,
         /// Only changes of this rule set.
         pub rule_set: Option<Name>,
+        /// Only changes of this address list.
+        pub address_list: Option<Name>,
         /// Only changes of this registry.
         pub registry: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ, admits_teams = true;

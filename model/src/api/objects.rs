@@ -118,7 +118,16 @@ impl ListObjects {
     pub fn text_fields(kind: Kind) -> &'static [&'static str] {
         match kind {
             Kind::Route => &[
-                "name", "host", "path", "upstream", "policy", "label", "site", "schema", "rule_set",
+                "name",
+                "host",
+                "path",
+                "upstream",
+                "policy",
+                "label",
+                "site",
+                "schema",
+                "rule_set",
+                "address_list",
             ],
             Kind::Consumer => &["name", "group", "alias", "label"],
             Kind::Upstream => &["name", "target"],

@@ -1,10 +1,10 @@
 //! Checks that each object stays within the bounds of its owner: which objects it names, the memory
-//! of sites, and for a team also its kind, its requests and its targets
+//! of sites and address lists, and for a team also its kind, its requests and its targets
 //! (docs/design/config.md#owners).
 
 use std::collections::BTreeSet;
 
-use super::{Violations, files, references, team, text};
+use super::{Violations, address_list, files, references, team, text};
 use crate::{
     Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Route, Team, Upstream, Violation,
     policy::Reference,
@@ -79,8 +79,9 @@ pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) 
         }
     }
 
-    // Later checks read the list of each written site.
+    // Later checks read the list of each written site, and each written address list.
     files::check_site_lists(after, change, &mut violations);
+    address_list::check_sizes(after, change, &mut violations);
     violations.list
 }
 

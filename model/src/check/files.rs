@@ -13,7 +13,7 @@ use crate::{
 const ASSETS_SHOWN_MAX: usize = 3;
 
 /// Checks that an object names its files by a digest. Returns that digest if the owner has it.
-fn check_source(
+pub(super) fn check_source(
     config: &Config,
     name: &Name,
     (has_from, digest): (bool, Option<Digest>),

@@ -1,5 +1,6 @@
 //! Tests of lists of files, and of reading them.
 
+mod address_lists;
 mod checks;
 mod revisions;
 mod uploads;

@@ -38,6 +38,7 @@ const TABS = {
   site: "Sites",
   schema: "Schemas",
   rule_set: "Rule sets",
+  address_list: "Address lists",
   revocation: "Revocations",
   team: "Teams",
   token: "Tokens",
@@ -52,6 +53,7 @@ const ADDED_BY = {
   site: "gwctl site set",
   schema: "gwctl schema set",
   rule_set: "gwctl rule-set set",
+  address_list: "gwctl address-list set",
   revocation: "gwctl revocation add",
   token: "gwctl token create",
 };
@@ -76,6 +78,7 @@ const FILES = {
   cell: ({ spec }) => {
     const shown = /** @type {Api.ShownFiles | Api.ShownSite} */ (spec);
     if ("file_count" in shown) return `${plural(shown.file_count, "file")}, ${size(shown.bytes)}`;
+    if (shown.networks) return plural(shown.networks, "network");
     const files = Object.entries(shown.files);
     const total = files.reduce((sum, [, bytes]) => sum + bytes, 0);
     return `${files.length === 1 ? files[0][0] : plural(files.length, "file")}, ${size(total)}`;

@@ -22,6 +22,7 @@ const USERS = {
   site: "routes",
   schema: "routes",
   rule_set: "routes",
+  address_list: "routes",
   group: "consumers",
 };
 

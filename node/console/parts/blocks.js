@@ -147,6 +147,7 @@ export const PLURALS = {
   site: "sites",
   schema: "schemas",
   rule_set: "rule_sets",
+  address_list: "address_lists",
 };
 
 /** The path of the objects of a kind, below /v1/. @param {string} kind */
@@ -160,10 +161,10 @@ export const mayList = (kind) => mayCall(`GET /v1/${pathOf(kind)}`);
 export const mayWrite = (kind) => mayCall(`PUT /v1/${pathOf(kind)}/{name}`);
 
 /** The kinds with a list whose objects a team can own. */
-export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema", "site"];
+export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema", "site", "address_list"];
 
 /** The kinds whose objects have files. */
-export const FILE_KINDS = ["site", "schema", "rule_set"];
+export const FILE_KINDS = ["site", "schema", "rule_set", "address_list"];
 
 /** The kinds whose page has the name of the kind. */
 const OWN_PAGES = ["route", "consumer", "node"];

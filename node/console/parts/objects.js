@@ -79,7 +79,7 @@ export function summary(spec, length = 90) {
 
 /** The fields for a document, without those that the node adds about files. @param {Api.Item} item */
 export function ownFields({ kind, spec }) {
-  const facts = FILE_KINDS.includes(kind) ? ["files", "file_count", "bytes"] : [];
+  const facts = FILE_KINDS.includes(kind) ? ["files", "file_count", "bytes", "networks"] : [];
   return Object.fromEntries(Object.entries(spec).filter(([name]) => !facts.includes(name)));
 }
 

@@ -13,10 +13,11 @@ use super::{CheckContext, Doctor, list_names, take_per_owner};
 /// The maximum number of the platform's objects that are reported.
 const OBJECTS_MAX: usize = 50;
 /// The kinds that have files, each with the command for their upload.
-const COMMANDS: [(Kind, &str); 3] = [
+const COMMANDS: [(Kind, &str); 4] = [
     (Kind::Site, "site"),
     (Kind::Schema, "schema"),
     (Kind::RuleSet, "rule-set"),
+    (Kind::AddressList, "address-list"),
 ];
 
 impl Doctor {

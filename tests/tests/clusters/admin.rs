@@ -1,5 +1,6 @@
 //! The admin API and the console: changes of the config, their history, and their rollout.
 
+mod address_lists;
 mod blocks;
 mod config_history;
 pub(crate) mod console;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use base::backoff::Backoff;
 use model::{
-    Code,
+    Code, Kind,
     api::{
         AbortUpload, BeginUpload, ChunkDigests, Chunks, CommonParameters, DIGESTS_MAX,
         FindMissingChunks, FinishUpload, Operation, PlannedVersion, SendChunks, UploadRequest,
@@ -62,10 +62,10 @@ impl<'a> Transfer<'a> {
     /// Returns the chunks that a dry run needs, and that the cluster lacks.
     pub(super) async fn describe(&self) -> Result<PlannedVersion, CommandError> {
         let list_chunks = self.files.list_chunks();
-        let missing = if self.files.kind.has_texts() {
-            self.find_missing(&list_chunks).await?
-        } else {
+        let missing = if self.files.kind == Kind::Site {
             self.select_missing(&list_chunks).await?
+        } else {
+            self.find_missing(&list_chunks).await?
         };
         Ok(PlannedVersion {
             digest: self.files.digest(),

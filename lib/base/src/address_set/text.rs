@@ -80,6 +80,11 @@ impl Builder {
     }
 }
 
+/// Returns the number of networks that end in this part of [`AddressSet::to_lines`].
+pub fn count_lines(lines: &[u8]) -> usize {
+    lines.iter().filter(|byte| **byte == b'\n').count()
+}
+
 impl AddressSet {
     /// Returns the [networks](Self::networks), each followed by a line feed.
     pub fn to_lines(&self) -> String {

@@ -6,7 +6,7 @@ use crate::{Change, policy::TestCatalog};
 const APP: &[(&str, &str)] = &[("index.html", "page"), ("assets/1.js", "one")];
 
 /// Returns the violations of a new object `a`, each as `PATH: MESSAGE`.
-fn check(config: &Config, kind: Kind, spec: &Value) -> Vec<String> {
+pub(super) fn check(config: &Config, kind: Kind, spec: &Value) -> Vec<String> {
     let change = Change {
         base: config.revision,
         ops: vec![put(kind, "a", spec)],
@@ -18,14 +18,19 @@ fn check(config: &Config, kind: Kind, spec: &Value) -> Vec<String> {
 }
 
 /// Like [`check`], for an object that names these files.
-fn check_with(config: &Config, kind: Kind, files: &[(&str, &str)], mut spec: Value) -> Vec<String> {
+pub(super) fn check_with(
+    config: &Config,
+    kind: Kind,
+    files: &[(&str, &str)],
+    mut spec: Value,
+) -> Vec<String> {
     let mut config = config.clone();
     spec["digest"] = json!(assume(&mut config, &PLATFORM, files));
     check(&config, kind, &spec)
 }
 
 #[track_caller]
-fn assert_refused(violations: &[String], expected: &str) {
+pub(super) fn assert_refused(violations: &[String], expected: &str) {
     assert!(
         matches!(violations, [only] if only.contains(expected)),
         "{violations:?}"
@@ -33,7 +38,7 @@ fn assert_refused(violations: &[String], expected: &str) {
 }
 
 #[track_caller]
-fn assert_accepted(violations: &[String]) {
+pub(super) fn assert_accepted(violations: &[String]) {
     assert!(violations.is_empty(), "{violations:?}");
 }
 

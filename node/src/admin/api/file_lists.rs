@@ -1,10 +1,11 @@
-//! Shows the files of schemas, rule sets and sites, and how a change affects them.
+//! Shows the files of objects, and how a change affects them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use base::address_set::count_lines;
 use model::{
     Config, Kind, Name, PolicyFiles, Site,
-    api::{FileChanges, FoundChunks, GetChunks, KeptAssets, ListFiles, ListedFiles},
+    api::{FileChanges, FoundChunks, GetChunks, KeptAssets, ListFiles, ListedFiles, NetworkCounts},
     files::{Contents, Digest, FileList, ReadError, is_packed},
 };
 use serde_json::{Value, json};
@@ -59,7 +60,7 @@ async fn find(
 ) -> Result<(Arc<Config>, Version), ApiError> {
     if !kind.has_files() {
         return Err(ApiError::invalid(
-            "only schemas, rule sets and sites have files",
+            "only schemas, rule sets, sites and address lists have files",
         ));
     }
     let config = objects::config(node, call).await?;
@@ -115,6 +116,22 @@ pub(super) fn add_facts(config: &Config, kind: Kind, name: &Name, doc: &[u8], sp
         let sizes = list.files().iter().map(|(path, file)| (path, file.bytes));
         fields.insert("files".to_owned(), json!(BTreeMap::from_iter(sizes)));
     }
+    if kind == Kind::AddressList
+        && let Some(count) = count_networks(config, name, &list)
+    {
+        fields.insert("networks".to_owned(), count.into());
+    }
+}
+
+/// Counts the lines in the files of an address list. Blocks the thread.
+fn count_networks(config: &Config, name: &Name, list: &FileList) -> Option<usize> {
+    let holder = config.holder_of(name);
+    let mut count = 0;
+    for digest in list.files().values().flat_map(|file| file.chunks.iter()) {
+        let chunk = config.contents.read_chunk(&holder, *digest).ok()?;
+        count += count_lines(chunk.data());
+    }
+    Some(count)
 }
 
 /// Compares the files in the old and the new JSON of an object. Returns `None` if they are the
@@ -138,6 +155,13 @@ pub(super) fn compare(
     let mut changes = compare_lists(&old, &new);
     if kind == Kind::Site {
         changes.kept_assets = find_kept_assets(docs, &old, &new);
+    }
+    if kind == Kind::AddressList
+        && old != new
+        && let Some(before) = count_networks(config, name, &old)
+        && let Some(after) = count_networks(config, name, &new)
+    {
+        changes.networks = Some(NetworkCounts { before, after });
     }
     (changes != FileChanges::default()).then_some(changes)
 }

@@ -99,6 +99,7 @@ fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
         site,
         schema,
         rule_set,
+        address_list,
         registry,
     } = query;
     let names = [
@@ -114,6 +115,7 @@ fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::Site, site),
         (Kind::Schema, schema),
         (Kind::RuleSet, rule_set),
+        (Kind::AddressList, address_list),
         (Kind::Registry, registry),
     ];
     names

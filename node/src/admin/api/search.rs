@@ -47,6 +47,7 @@ fn searchable_texts<'c>(
                 ("site", Kind::Site),
                 ("schema", Kind::Schema),
                 ("rule_set", Kind::RuleSet),
+                ("address_list", Kind::AddressList),
             ] {
                 let objects = dependencies.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));

@@ -15,7 +15,7 @@ pub(super) const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes or expressions, or that
 /// policies need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    const KINDS: [Kind; 14] = [
+    const KINDS: [Kind; 15] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
@@ -23,6 +23,7 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         Kind::Schema,
         Kind::RuleSet,
         Kind::Site,
+        Kind::AddressList,
         Kind::Requirement,
         Kind::Group,
         Kind::Secret,

@@ -1,16 +1,30 @@
 //! Config documents in YAML or JSON. A valid document must round-trip through storage and export,
-//! and must compile if validation finds no violations.
+//! and must compile if validation finds no violations. The text is also read as an address list.
 
+use base::address_set::Builder;
 use gateway_proxy::CompiledConfig;
 use model::{
     Config,
     document::{self, Document},
 };
 
+/// A valid list must be the same after it is stored.
+fn check_address_list(text: &str) {
+    let mut written = Builder::default();
+    if written.add_text(text).is_err() {
+        return;
+    }
+    let set = written.build();
+    let mut stored = Builder::default();
+    stored.add_lines(&set.to_lines()).expect("valid lines");
+    assert_eq!(stored.build(), set);
+}
+
 pub(super) fn fuzz(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
     };
+    check_address_list(text);
     let document = match Document::read(text) {
         Ok(document) => document,
         Err(violations) => {

@@ -9,11 +9,12 @@ use std::{
 use phalanx_tests::{cluster::gwnode, gwctl::formed, http};
 
 /// The files of the commands below, by name. They are saved with CRLF.
-const FILES: [(&str, &str); 9] = [
+const FILES: [(&str, &str); 10] = [
     (
         "rules.conf",
         "SecRule ARGS \"@pmFromFile words.data\" \"id:1,phase:2,deny\"\n",
     ),
+    ("drop.txt", "192.0.2.0/24 ; Käse\n2001:db8::/32\n"),
     ("words.data", "first\nsecond\n"),
     (
         "gateway.yaml",
@@ -39,7 +40,7 @@ const FILES: [(&str, &str); 9] = [
 ];
 
 /// Commands of `gwctl`, each with a file that it reads. Standard input is the file `token`.
-const COMMANDS: [(&str, &str); 12] = [
+const COMMANDS: [(&str, &str); 13] = [
     ("rule-set set own -f rules.conf -f words.data", "rules.conf"),
     ("rule-set set own -f rules.conf -f words.data", "words.data"),
     (
@@ -51,6 +52,7 @@ const COMMANDS: [(&str, &str); 12] = [
         "values.yaml",
     ),
     ("route set b --set respond.body=@text.txt", "text.txt"),
+    ("address-list set drop drop.txt", "drop.txt"),
     ("secret set text text.txt", "text.txt"),
     ("schema set grpc -f shop.proto", "shop.proto"),
     ("schema set rest -f shop.json", "shop.json"),

@@ -182,7 +182,7 @@ fn a_team_keeps_the_objects_in_uses_that_its_policies_name() {
 }
 
 #[test]
-fn a_team_can_have_exactly_nine_kinds() {
+fn a_team_can_have_exactly_ten_kinds() {
     let mut open = Vec::new();
     for kind in Kind::ALL {
         let paths = out_of_bounds(&[], put(kind, "pay.x", &json!({})));
@@ -193,7 +193,7 @@ fn a_team_can_have_exactly_nine_kinds() {
     open.sort_unstable();
     assert_eq!(
         open.join(" "),
-        "consumers groups keys policies routes schemas secrets sites upstreams"
+        "address_lists consumers groups keys policies routes schemas secrets sites upstreams"
     );
 
     let document = Document::read(r#"{"version": 1, "teams": {"pay.x": {}}}"#).unwrap();
@@ -350,6 +350,7 @@ fn an_object_of_any_kind_keeps_its_team_from_being_deleted() {
         (Kind::Secret, json!({"value": "x"})),
         (Kind::Schema, json!({})),
         (Kind::Site, json!({})),
+        (Kind::AddressList, json!({})),
     ] {
         for (name, violations) in [("idle.x", 1), ("idler.x", 0)] {
             let config = with_owners().with_ops(&[put(kind, name, &spec)]);

@@ -15,7 +15,7 @@ use self::site::{Request, Site};
 /// Stands in the names, values, paths and messages of the platform and of the other team.
 const MARKER: &str = "hush";
 
-const TEAM_KINDS: [&str; 9] = [
+const TEAM_KINDS: [&str; 10] = [
     "routes",
     "upstreams",
     "policies",
@@ -25,16 +25,18 @@ const TEAM_KINDS: [&str; 9] = [
     "secrets",
     "schemas",
     "sites",
+    "address_lists",
 ];
 
 /// The platform finds the marker in these responses, so a team would have a chance to.
-const CONTROLS: [&str; 25] = [
+const CONTROLS: [&str; 26] = [
     "/v1/routes",
     "/v1/routes/husk.cards",
     "/v1/keys",
     "/v1/secrets",
     "/v1/schemas",
     "/v1/sites",
+    "/v1/address_lists",
     "/v1/teams",
     "/v1/config",
     "/v1/history",

@@ -170,9 +170,7 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             all.extend(FOREIGN.map(|name| named(name).expecting(404)));
         }
         _ if kind == "uploads" => all = uploads(site, method, path),
-        (_, "/v1/files/schemas/{name}" | "/v1/files/sites/{name}") => {
-            all = files(site, method, path);
-        }
+        _ if kind == "files" => all = files(site, method, path),
         _ if TEAM_KINDS.contains(&kind) => all = objects(site, method, path, kind),
         _ => {}
     }

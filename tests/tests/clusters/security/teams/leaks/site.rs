@@ -56,7 +56,7 @@ pub(super) struct Owner {
     pub(super) token: String,
     /// The first segment of the paths of its routes.
     segment: &'static str,
-    /// Its objects by kind and name, including secrets, schemas and sites.
+    /// Its objects by kind and name, including secrets and those with files.
     pub(super) objects: Value,
     /// The revision of its last change in the history.
     pub(super) revision: u64,
@@ -94,14 +94,22 @@ impl Owner {
             "syntax = \"proto3\"; message A {{}} service S {{ rpc M(A) returns (A); }} // {segment}"
         );
         let schema = json!({"files": {"a.proto": proto}});
-        let version = Version::new(segment);
-        for (method, step) in UPLOAD_STEPS {
-            let request = version.request(method, step, &format!("{prefix}cards"));
-            let (status, response) = exchange(cluster, &token, method, &request);
-            assert_eq!(status, 204, "{}: {response}", request.target);
-        }
-        let site = json!({"digest": version.digest});
-        for (kind, spec) in [("secrets", secret), ("schemas", schema), ("sites", site)] {
+        let upload = |version: Version| {
+            for (method, step) in UPLOAD_STEPS {
+                let request = version.request(method, step, &format!("{prefix}cards"));
+                let (status, response) = exchange(cluster, &token, method, &request);
+                assert_eq!(status, 204, "{}: {response}", request.target);
+            }
+            json!({"digest": version.digest})
+        };
+        let site = upload(Version::new(segment));
+        let list = upload(Version::with_file("networks.txt", "192.0.2.0/24\n"));
+        for (kind, spec) in [
+            ("secrets", secret),
+            ("schemas", schema),
+            ("sites", site),
+            ("address_lists", list),
+        ] {
             for name in [format!("{prefix}cards"), format!("{prefix}spare")] {
                 write("PUT", &format!("{kind}/{name}"), spec.clone());
                 objects[kind][name] = spec.clone();

@@ -25,11 +25,15 @@ fn hash(chunk: &str) -> String {
 impl Version {
     /// Returns a version whose file has this word as its name and as its contents.
     pub(super) fn new(word: &str) -> Self {
-        let part = json!([[word, word.len(), [hash(word)]]]).to_string();
+        Self::with_file(word, word)
+    }
+
+    pub(super) fn with_file(path: &str, text: &str) -> Self {
+        let part = json!([[path, text.len(), [hash(text)]]]).to_string();
         let root = json!({"parts": [hash(&part)]}).to_string();
         Self {
             digest: hash(&root),
-            chunks: [word.to_owned(), part, root],
+            chunks: [text.to_owned(), part, root],
         }
     }
 
