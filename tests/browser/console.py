@@ -33,6 +33,7 @@ PAGES = [
     ("?page=config&kind=certificate", "Certificates", "gwctl certificate add"),
     ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
     ("?page=config&kind=site", "Sites", "gwctl site set"),
+    ("?page=config&kind=address_list", "Address lists", "gwctl address-list set"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
     ("?page=object&kind=group&name=partners", "partners", "create upstream shop"),

@@ -169,7 +169,8 @@ def sees_only_what_a_team_can_use(ana):
     ana.open("?page=route&name=pay.cards", "pay.cards")
     expect(main).to_contain_text("ids (required)")
     ana.open("?page=config&kind=group", "Groups")
-    expect(main.locator(".tabs a")).to_have_text(["Groups", "Secrets", "Sites", "Schemas", "Teams"])
+    tabs = ["Groups", "Secrets", "Sites", "Schemas", "Address lists", "Teams"]
+    expect(main.locator(".tabs a")).to_have_text(tabs)
     for query, title, absent in [
         ("?page=history&kind=audit", "History", "Audit log"),
         ("?page=cluster", "Cluster", "Add a node"),

@@ -161,7 +161,17 @@ export const mayList = (kind) => mayCall(`GET /v1/${pathOf(kind)}`);
 export const mayWrite = (kind) => mayCall(`PUT /v1/${pathOf(kind)}/{name}`);
 
 /** The kinds with a list whose objects a team can own. */
-export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema", "site", "address_list"];
+export const TEAM_KINDS = [
+  "route",
+  "consumer",
+  "upstream",
+  "policy",
+  "group",
+  "secret",
+  "schema",
+  "site",
+  "address_list",
+];
 
 /** The kinds whose objects have files. */
 export const FILE_KINDS = ["site", "schema", "rule_set", "address_list"];

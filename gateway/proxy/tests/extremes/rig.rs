@@ -356,7 +356,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     config
 }
 
-/// Adds the examples that need a digest, and a site for the routes.
+/// Adds the examples that need a digest, an address list, and a site for the routes.
 fn add_files(file: &Value, base: &mut Config, examples: &mut Value) {
     for kind in [Kind::Schema, Kind::RuleSet] {
         let texts = file[kind.plural()][NAME].as_object().unwrap().iter();
@@ -364,6 +364,11 @@ fn add_files(file: &Value, base: &mut Config, examples: &mut Value) {
             Vec::from_iter(texts.map(|(path, text)| (path.as_str(), text.as_str().unwrap())));
         examples[kind.plural()] = json!([testkit::site(base, NAME, json!({}), &files)]);
     }
+
+    let networks = [("networks.txt", "192.0.2.0/24\n")];
+    let list = testkit::site(base, NAME, json!({"countries": ["AT"]}), &networks);
+    *base = base.with_ops(&[testkit::put(Kind::AddressList, NAME, &list)]);
+    examples[Kind::AddressList.plural()] = json!([list]);
 
     let spec = json!({"fallback": "/index.html", "assets": "/assets", "keep": "1d"});
     let site = testkit::site(
