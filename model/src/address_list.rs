@@ -1,7 +1,7 @@
 //! Address lists: networks that policies name with `{list: NAME}`.
 //!
-//! A list is a version of the [files](crate::files) with one file, [`NETWORKS_FILE`]. Whoever reads
-//! `from` writes that file, so a node knows neither comments nor databases of countries.
+//! A list is a version of the [files](crate::files) with one file, [`NETWORKS_FILE`]. The reader of
+//! `from` writes that file, so the cluster stores neither comments nor databases of countries.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,7 @@ use serde_json::Value;
 const METADATA_MARKER: &[u8] = b"\xab\xcd\xefMaxMind.com";
 /// The fields that can have the country of a network. The first with a value decides.
 ///
-/// IPinfo Lite has `country_code`, beside the name in `country`. MaxMind and DB-IP have `country`.
+/// IPinfo Lite has `country_code`, and the name in `country`. MaxMind and DB-IP have `country`.
 /// Where MaxMind knows no location, as for anycast, it only has the country of the network's owner.
 const FIELDS: [&str; 3] = ["country_code", "country", "registered_country"];
 
