@@ -136,10 +136,6 @@ impl Observer for LocalNode {
         sides.find_moves(&self.node, requests)
     }
 
-    fn is_undone(&self, revision: Revision) -> bool {
-        self.past.is_undone(revision)
-    }
-
     fn have_targets_changed(&self, upstream: &Name, revision: Revision) -> bool {
         blame::have_targets_changed(&self.node, &self.past, upstream, revision)
     }

@@ -6,6 +6,7 @@
 //! this kind of failure.
 
 mod load;
+mod remainder;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,14 +43,14 @@ const KINDS_WITHOUT_HISTORY: [Kind; 5] = [
 ];
 
 /// An object before and after a change. A version is `None` if the object did not exist.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Versions {
     old: Option<Value>,
     new: Option<Value>,
 }
 
 /// What a revision has changed for requests.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Change {
     /// The revision.
     pub revision: Revision,
@@ -378,17 +379,6 @@ impl Change {
     pub fn overlaps(&self, other: &Self) -> bool {
         let mut objects = self.objects.keys();
         objects.any(|object| other.objects.contains_key(object))
-    }
-
-    /// True if this change has made all edits of an `earlier` one again, so that was undone.
-    pub(crate) fn repeats(&self, earlier: &Self) -> bool {
-        self.revision > earlier.revision
-            && !earlier.objects.is_empty()
-            && earlier.objects.iter().all(|(object, first)| {
-                // A kind without a history has no versions to compare.
-                let again = self.objects.get(object);
-                again.is_some_and(|again| again.new == first.new && again.new != again.old)
-            })
     }
 
     /// True if the router has changed, so that it is worth asking it for the [`Moves`].

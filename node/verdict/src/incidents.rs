@@ -26,8 +26,9 @@
 //! - An incident describes the present failure. A worse symptom replaces it, and so do refusals
 //!   that leave neither errors nor successes. If only the failure changes, its cause is searched
 //!   again.
-//! - After the revert of its revision, a few successes end an incident. If the change is repeated
-//!   before that, the incident blames the repetition.
+//! - Once a later revision has reverted or overwritten the blamed one, a few successes end an
+//!   incident. If the harm goes on, it blames the newest revision in effect that can be the cause,
+//!   or else none. The revert of a blamed revision is never blamed.
 //! - An incident ends with successes, with `gwctl doctor --accept`, or when its bad responses are
 //!   gone. If these return while it is listed, it opens again. Time alone ends none: after an hour,
 //!   clients are still locked out.
@@ -42,6 +43,7 @@ mod changes;
 mod group;
 mod incident;
 mod measure;
+mod succession;
 #[cfg(test)]
 mod tests;
 
@@ -94,9 +96,6 @@ pub trait Observer {
 
     /// Returns the moves of a revision, among the requests that this node has had since then.
     fn moves(&self, revision: Revision) -> Moves;
-
-    /// True if all objects of a revision have their earlier version again.
-    fn is_undone(&self, revision: Revision) -> bool;
 
     /// True if the targets of an upstream have changed after a revision, as by service discovery.
     fn have_targets_changed(&self, upstream: &Name, revision: Revision) -> bool;
@@ -287,6 +286,7 @@ impl Incidents {
             None
         } else {
             case.find_change(route, &regression, &series)
+                .filter(|change| !self.is_revert(change.revision))
         };
 
         let config = case.observer.config();
@@ -310,6 +310,7 @@ impl Incidents {
             return;
         }
 
+        self.end_replaced(&group);
         // The new incident replaces milder ones, and those that it has displaced.
         self.0.retain(|incident| {
             let is_replaced =
@@ -345,9 +346,8 @@ impl Incidents {
         let has_incident = self
             .0
             .iter()
-            .filter(|incident| incident.blames_edits_of(&recent.change))
-            .any(|incident| incident.stands_for_change() || case.observer.is_undone(revision));
-        if has_incident || self.has_later_incident(recent, group) {
+            .any(|incident| incident.blames(revision) && incident.stands_for_change());
+        if has_incident || self.is_revert(revision) || self.has_later_incident(recent, group) {
             return;
         }
 
@@ -356,7 +356,8 @@ impl Incidents {
         if group.routes.is_empty() {
             return;
         }
-        let Some(harm) = case.find_caused_harm(recent, &group, &self.ended_times(&group)) else {
+        let exclusions = self.find_exclusions(recent, &group);
+        let Some(harm) = case.find_caused_harm(recent, &group, &exclusions) else {
             return;
         };
 
@@ -367,6 +368,7 @@ impl Incidents {
         let series = group.add_up(case.nodes.values());
         let regression = Regression::from_change(harm, &series, Timestamp::from_secs(recent.at_s));
 
+        self.end_replaced(&group);
         // It replaces the incidents of its routes that had the same symptom, but no cause.
         self.0.retain(|incident| {
             let is_same = incident.harm().symptom == regression.harm.symptom;
@@ -399,8 +401,9 @@ impl Incidents {
         })
     }
 
-    /// Returns the group without the routes whose open incident blames a revision, or that have had
-    /// one by this revision. Moved requests can end at a route that already fails, so that stays.
+    /// Returns the group without the routes whose open incident blames a revision in effect, or
+    /// that have had one by this or a later revision. Moved requests can end at a route that
+    /// already fails, so that stays.
     fn narrow_group(
         &self,
         group: &RouteGroup,
@@ -410,7 +413,8 @@ impl Incidents {
         let mut group = group.clone();
         for incident in &self.0 {
             let is_unreported = |route: &String| !incident.group.routes.contains(route);
-            if (incident.is_open() && incident.change.is_some()) || incident.blames(revision) {
+            let blamed = incident.change.as_ref().map(|change| change.revision);
+            if (incident.is_open() && incident.has_cause_in_effect()) || blamed >= Some(revision) {
                 group.routes.retain(is_unreported);
             }
             if incident.blames(revision) {
@@ -447,14 +451,12 @@ impl Incidents {
         (is_new && self.open().count() < ROUTES_MAX).then_some(regression)
     }
 
-    /// Returns the times of the group's ended incidents, which belong to no baseline. Each includes
-    /// its preceding slice, which can contain the first failures.
+    /// Returns the times of the group's ended incidents, which belong to no baseline.
     fn ended_times(&self, group: &RouteGroup) -> Vec<Range<Timestamp>> {
         self.0
             .iter()
             .filter(|incident| incident.shares_route(group))
-            .map(|incident| &incident.regression)
-            .filter_map(|regression| Some(regression.since - SLICE..regression.ended_at?))
+            .filter_map(|incident| Some(incident.excluded_until(incident.regression.ended_at?)))
             .collect()
     }
 

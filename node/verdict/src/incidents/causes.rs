@@ -9,7 +9,7 @@ use traffic::{Harm, Measurement, Regression, Responses, SLICE};
 use super::{
     ClusterTraffic, Observer, RouteGroup, Survey,
     changes::{DELAY_MAX_S, RecentChange, revisions},
-    group::{add_up, baseline, share},
+    group::{add_up, baseline, served_since, share},
 };
 use crate::{Change, Judge, Meaning, Row, Rows, has_enough_slices};
 
@@ -47,6 +47,14 @@ fn is_timely(at_s: u64, regression: &Regression, series: &Responses) -> bool {
     is_delayed || is_just_before(at_s, regression, series)
 }
 
+/// The traffic of earlier incidents, which does not count when a change is judged.
+pub(super) struct Exclusions {
+    /// The times that are no part of the baseline.
+    pub(super) times: Vec<Range<Timestamp>>,
+    /// The late responses of the configs before this revision are no effect of the change.
+    pub(super) before: Option<Revision>,
+}
+
 /// All evidence of one slice.
 pub(super) struct Case<'a, O> {
     pub(super) observer: &'a O,
@@ -67,8 +75,25 @@ impl<O: Observer> Case<'_, O> {
         revisions(self.observer.events())
             .filter(|(at_s, _)| is_timely(*at_s, regression, series))
             .filter_map(|(_, revision)| self.change(revision))
+            .filter(|change| !self.is_quick_revert(change, regression, series))
             .filter(|change| self.has_added_failures(change, route, regression, series))
             .find(|change| self.can_blame(change, route, regression, series))
+    }
+
+    /// True if a change has come in the first seconds of a regression, and has only undone the
+    /// revisions just before it.
+    fn is_quick_revert(
+        &self,
+        change: &Change,
+        regression: &Regression,
+        series: &Responses,
+    ) -> bool {
+        let earlier: Vec<Arc<Change>> = revisions(self.observer.events())
+            .filter(|(_, revision)| *revision < change.revision)
+            .take_while(|(at_s, _)| is_just_before(*at_s, regression, series))
+            .filter_map(|(_, revision)| self.change(revision))
+            .collect();
+        self.time_of(change.revision) >= regression.since && change.is_revert_of(&earlier)
     }
 
     /// False if a change has only moved the bad responses of a regression to their route, or only
@@ -103,23 +128,25 @@ impl<O: Observer> Case<'_, O> {
     }
 
     /// Returns the harm that a change has caused in a group, as its guard would judge it. The
-    /// `excluded` times are no part of the baseline. The shares count all requests of the group.
+    /// shares count all requests of the group.
     pub(super) fn find_caused_harm(
         &self,
         recent: &RecentChange,
         group: &RouteGroup,
-        excluded: &[Range<Timestamp>],
+        exclusions: &Exclusions,
     ) -> Option<Harm> {
         let change = &*recent.change;
         let changed_at = Timestamp::from_secs(recent.at_s);
         let series = group.add_up(self.nodes.values());
         let mut measurement = Measurement::around(&series, changed_at, change.revision.0)?;
-        // An incident that has lasted until the change shows what a revert would lead back to.
-        for times in excluded.iter().filter(|times| times.end < changed_at) {
-            measurement.exclude_from_baseline(times);
-        }
         if !has_enough_slices(measurement.from_s, self.now_s) {
             return None;
+        }
+        for times in &exclusions.times {
+            measurement.exclude_from_baseline(times);
+        }
+        if let Some(revision) = exclusions.before {
+            measurement.after = served_since(&measurement.after, revision);
         }
 
         // The sum shows the harm, but only the route that has it shows the cause.
@@ -137,8 +164,20 @@ impl<O: Observer> Case<'_, O> {
             && harm.failure.upstream.is_some()
             && harm.share - harm.usual > moved_share * ATTEMPTS_MAX;
         let harm = measurement.among_all_requests(harm);
-        let is_caused = !exceeds_moves && !self.is_from_later_change(recent, route, &harm, &series);
+        let is_caused = !exceeds_moves
+            && !self.is_from_later_change(recent, route, &harm, &series)
+            && !self.is_overwritten(change, route, &harm);
         is_caused.then_some(harm)
+    }
+
+    /// True if later revisions have overwritten all edits of a change that can cause this harm.
+    fn is_overwritten(&self, change: &Change, route: &str, harm: &Harm) -> bool {
+        let observer = self.observer;
+        let later = self.changes_from(change.revision.next());
+        let can_cause =
+            |rest: Change| rest.can_cause(observer.config(), observer.catalog(), route, harm);
+        later.iter().any(|later| later.overwrites(change))
+            && !change.remainder(&later).is_some_and(can_cause)
     }
 
     /// Returns the harm that a change has caused, if the measured requests belong to `routes`.
@@ -217,10 +256,36 @@ impl<O: Observer> Case<'_, O> {
             .any(|later| later.can_cause(observer.config(), observer.catalog(), route, harm))
     }
 
-    /// Returns the newest recent change that has repeated this one.
-    pub(super) fn find_repetition(&self, earlier: &Change) -> Option<Arc<Change>> {
-        let mut changes = self.survey.changes.iter().map(|recent| &recent.change);
-        changes.find(|change| change.repeats(earlier)).cloned()
+    /// Returns the route of a group that has most responses with the failure of a regression.
+    pub(super) fn find_failing_route(
+        &self,
+        group: &RouteGroup,
+        regression: &Regression,
+    ) -> Option<String> {
+        let count = |route: &String| {
+            let series = self.add_up([route]).since(regression.since);
+            series
+                .failures()
+                .filter(|(failure, _)| **failure == regression.harm.failure)
+                .map(|(_, count)| u64::from(count))
+                .sum::<u64>()
+        };
+        group.all_routes().max_by_key(|route| count(route)).cloned()
+    }
+
+    /// Returns the changes of this revision and the later ones, the newest first.
+    pub(super) fn changes_from(&self, first: Revision) -> Vec<Arc<Change>> {
+        revisions(self.observer.events())
+            .take_while(|(_, revision)| *revision >= first)
+            .filter_map(|(_, revision)| self.change(revision))
+            .collect()
+    }
+
+    /// Returns the time of a revision, or the epoch if the audit log no longer has it.
+    pub(super) fn time_of(&self, revision: Revision) -> Timestamp {
+        let mut events = self.observer.events();
+        let event = events.find(|event| event.revision == Some(revision));
+        Timestamp::from_millis(event.map_or(0, |event| event.at_ms))
     }
 
     /// True if a revision after this one has moved requests to any of these receivers.
@@ -247,7 +312,7 @@ impl<O: Observer> Case<'_, O> {
     }
 
     /// True if a change can have caused the regression on this route.
-    fn can_blame(
+    pub(super) fn can_blame(
         &self,
         change: &Change,
         route: &str,

@@ -1,9 +1,13 @@
 //! Adds up the traffic of routes that are judged together.
 
 use base::clock::Timestamp;
-use traffic::{Harm, NONE, Regression, Responses, SLICE};
+use model::Revision;
+use traffic::{Harm, Measurement, NONE, Regression, Responses, SLICE};
 
 use super::{ClusterTraffic, NodeTraffic};
+
+/// How far the usual bad responses may vary, in standard deviations.
+pub(super) const NOISE_Z_SCORE: f64 = 3.0;
 
 /// Routes whose traffic is judged as a sum.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +38,22 @@ pub(super) fn add_up<'a, 'r>(
 /// Returns the responses before a regression. The slice just before it can have the first failures.
 pub(super) fn baseline(series: &Responses, regression: &Regression) -> Responses {
     series.during(Timestamp::EPOCH..regression.since - SLICE)
+}
+
+/// Returns the recent slices without the responses that are known to come from a config before
+/// `revision`. A request that times out can end long after its config was replaced.
+pub(super) fn served_since(responses: &Responses, revision: Revision) -> Responses {
+    let mut served = Responses::default();
+    let mut next = responses.first_slice_at();
+    while let Some(at) = next {
+        let slice = responses.during(at..at + SLICE);
+        if let Some(sides) = Measurement::around(&slice, at, revision.0) {
+            served.merge(&sides.after);
+        }
+        next = responses.since(at + SLICE).first_slice_at();
+    }
+    served.seconds = responses.seconds;
+    served
 }
 
 /// Returns the share of the responses that have the symptom of a harm.

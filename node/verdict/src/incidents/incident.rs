@@ -1,12 +1,17 @@
 //! Follows one incident to its end.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{Config, NodeId, Revision, api::FoundProblem};
 use traffic::{Harm, Regression, Responses, SLICE};
 
-use super::{Observer, RouteGroup, causes::Case, group::add_up};
+use super::{
+    Observer, RouteGroup,
+    causes::Case,
+    group::{NOISE_Z_SCORE, add_up},
+    succession::Succession,
+};
 use crate::{Change, NodeTraffic};
 
 /// The time in which bad responses are counted, to see whether they go on.
@@ -15,8 +20,6 @@ const COUNTED: Duration = Duration::from_secs(30);
 const QUIET_MIN: Duration = Duration::from_secs(90);
 /// On a quiet route, they must be missing for as long as this many slices with them have taken.
 const QUIET_SLICES: usize = 10;
-/// How far the usual bad responses of receivers may vary, in standard deviations.
-const NOISE_Z_SCORE: f64 = 3.0;
 /// Receivers also have requests that were never moved. Bad responses below this share of the
 /// routes' earlier requests are taken to be such.
 const STRAY_SHARE: f64 = 0.05;
@@ -63,8 +66,10 @@ pub struct Incident {
     harmed_at: Timestamp,
     /// True if the incident has ended without successes. Its clients may only pause.
     is_gone: bool,
-    /// When the blamed revision was first seen to be undone.
-    undone_at: Option<Timestamp>,
+    /// The start of the first regression. A new cause begins a new one.
+    began_at: Timestamp,
+    /// The revisions since the first cause.
+    pub(super) succession: Succession,
 }
 
 impl Incident {
@@ -79,6 +84,7 @@ impl Incident {
         let mut incident = Self {
             stray_bad: estimate_stray_bad(&group, &regression, nodes),
             own_usual: group.own_usual_share(nodes, &regression),
+            began_at: regression.since,
             group,
             regression,
             change,
@@ -95,7 +101,7 @@ impl Incident {
             measured_s: now_s,
             harmed_at: Timestamp::from_secs(now_s),
             is_gone: false,
-            undone_at: None,
+            succession: Succession::default(),
         };
         incident.measure(nodes, now_s);
         incident
@@ -116,12 +122,6 @@ impl Incident {
         self.change
             .as_ref()
             .is_some_and(|change| change.revision == revision)
-    }
-
-    /// True if this change is the cause, or a revision that has repeated it.
-    pub(super) fn blames_edits_of(&self, change: &Change) -> bool {
-        let blamed = self.change.as_ref();
-        self.blames(change.revision) || blamed.is_some_and(|blamed| blamed.repeats(change))
     }
 
     /// Returns the routes of the group, and the routes whose requests the blamed change has sent
@@ -184,7 +184,10 @@ impl Incident {
         let earlier = self.harm().failure.clone();
         let series = self.group.add_up(case.nodes.values());
         self.regression.update(&series, now);
-        self.follow_revert(case, &series, now);
+        let is_replaced = self.find_replacement(case);
+        if self.is_open() {
+            self.judge_replacement(case, &series);
+        }
         self.end_if_gone(&series, now);
         self.exclude_from_baselines(case.observer, now);
 
@@ -193,37 +196,21 @@ impl Incident {
         let is_same = failure.status == earlier.status
             && failure.reason == earlier.reason
             && failure.policy == earlier.policy;
-        if !is_same && self.is_open() {
+        if !is_same && !is_replaced && self.is_open() {
             self.explain_new_failure(case, &series);
         }
     }
 
-    /// Ends an open incident if the revert of its revision has helped, so that the next revision is
-    /// judged by itself. If the change is repeated before that shows, blames the repetition.
-    fn follow_revert(
-        &mut self,
-        case: &Case<'_, impl Observer>,
-        series: &Responses,
-        now: Timestamp,
-    ) {
-        let Some(change) = self.change.clone().filter(|_| self.is_open()) else {
-            return;
-        };
-
-        if let Some(repetition) = case.find_repetition(&change) {
-            self.change = Some(repetition);
-            self.undone_at = None;
-        } else if let Some(undone_at) = self.undone_at {
-            self.regression.end_if_repaired(series, undone_at, now);
-        } else if case.observer.is_undone(change.revision) {
-            self.undone_at = Some(now);
-        }
+    /// True if the last responses before `now` have more bad ones than the receivers can have by
+    /// themselves.
+    pub(super) fn exceeds_strays(&self, responses: &Responses, now: Timestamp) -> bool {
+        count_bad(self.harm(), responses, now) > self.stray_bad
     }
 
     /// Ends an open incident whose clients have left. The usual bad responses of the receivers,
     /// such as those to scanners, don't keep it open.
     fn end_if_gone(&mut self, series: &Responses, now: Timestamp) {
-        if count_bad(self.harm(), series, now) > self.stray_bad {
+        if self.exceeds_strays(series, now) {
             self.harmed_at = now;
         }
 
@@ -237,6 +224,12 @@ impl Incident {
         }
     }
 
+    /// Returns the time of the incident until `end`, which belongs to no baseline. It includes the
+    /// preceding slice, which can contain the first failures.
+    pub(super) fn excluded_until(&self, end: Timestamp) -> Range<Timestamp> {
+        self.began_at - SLICE..end
+    }
+
     fn exclude_from_baselines(&self, observer: &impl Observer, now: Timestamp) {
         let regression = &self.regression;
         // The other consumers still form a good baseline.
@@ -244,7 +237,7 @@ impl Incident {
             return;
         }
         for route in &self.group.routes {
-            let times = regression.since - SLICE..regression.ended_at.unwrap_or(now);
+            let times = self.excluded_until(regression.ended_at.unwrap_or(now));
             observer.traffic().exclude(route, times);
         }
     }
@@ -263,12 +256,11 @@ impl Incident {
 
         let mut latest = self.regression.clone();
         latest.since = latest.failure_since(series).unwrap_or(latest.since);
-        if let Some(change) = case.find_change(&route, &latest, series) {
-            self.change = Some(change);
-            self.undone_at = None;
+        if let Some(change) = case.find_change(&route, &latest, series)
+            && !self.is_revert(change.revision)
+        {
+            self.blame(change);
         }
-        self.change
-            .take_if(|change| case.observer.is_undone(change.revision));
         self.check_canary(case.observer.config(), &route);
     }
 }

@@ -56,10 +56,6 @@ impl Observer for NodeView<'_> {
         Moves::new(&reroutes(self.edit, &self.node.urls_after))
     }
 
-    fn is_undone(&self, _: Revision) -> bool {
-        false
-    }
-
     fn have_targets_changed(&self, _: &Name, _: Revision) -> bool {
         false
     }

@@ -1,5 +1,7 @@
 //! Runs the watch of one node through a revision that adds, edits or deletes routes.
 
+mod sequences;
+
 use std::{
     cell::{Cell, RefCell},
     net::IpAddr,
@@ -17,6 +19,8 @@ type Load = (&'static str, u16, u8);
 const SHIP: Load = ("ship", 200, 40);
 /// Stands for requests without a route, from addresses that were never served.
 const STRANGERS: Load = ("strangers", 404, 40);
+/// Stands for requests of `ship` that have begun in revision 1, and time out.
+const LATE: Load = ("late", 504, 40);
 const REVISION: Revision = Revision(1);
 
 struct Node {
@@ -62,12 +66,6 @@ impl Observer for Node {
         self.searches.update(|count| count + 1);
         let (.., moves) = self.revision(revision);
         moves.clone()
-    }
-
-    fn is_undone(&self, revision: Revision) -> bool {
-        let (_, difference, _) = self.revision(revision);
-        let current = self.config.get(Kind::Route, &difference.name);
-        current.map(|route| route.doc) == difference.before.clone().map(|route| route.doc)
     }
 
     fn have_targets_changed(&self, _: &Name, _: Revision) -> bool {
@@ -159,12 +157,17 @@ impl Run {
 
     fn record_slice(&mut self, loads: &[Load]) {
         let recorder = &mut self.recorder;
+        let newest = self.node.revisions.len() as u64;
         for &(route, status, count) in loads {
             let is_stranger = route == STRANGERS.0;
-            let route = if is_stranger { NONE } else { route };
+            let (route, revision) = match route {
+                _ if is_stranger => (NONE, newest),
+                _ if route == LATE.0 => ("ship", REVISION.0),
+                _ => (route, newest),
+            };
             let mut record = Record {
                 route: recorder.route_id(route),
-                revision: self.node.revisions.len() as u64,
+                revision,
                 status,
                 ..Record::default()
             };
