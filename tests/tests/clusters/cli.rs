@@ -2,6 +2,7 @@
 
 mod contexts;
 mod demo;
+mod doc_attacks;
 mod doc_commands;
 pub(crate) mod doc_examples;
 mod doc_exports;

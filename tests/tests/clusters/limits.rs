@@ -1,5 +1,6 @@
 //! Rate limits, quotas and concurrency limits, on real nodes and in simulated clusters.
 
+mod bans;
 mod concurrency;
 mod count_durability;
 mod quotas;

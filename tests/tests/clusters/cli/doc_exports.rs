@@ -21,7 +21,7 @@ struct Step {
 }
 
 /// Splits a command at its spaces, except within single quotes.
-fn split_words(command: &str) -> Vec<String> {
+pub(super) fn split_words(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (index, part) in command.split('\'').enumerate() {
         if index % 2 == 1 {
