@@ -33,9 +33,10 @@ const FOLDERS: [(&str, Kind, Language); 3] = [
     ),
 ];
 /// The tools that the Python cases need.
-const TOOLS: [Tool; 16] = [
+const TOOLS: [Tool; 17] = [
     Tool::Python,
     Tool::Curl,
+    Tool::Ffuf,
     Tool::Iproute,
     Tool::Wrk,
     Tool::H2load,
@@ -99,6 +100,7 @@ impl Case {
     /// Returns the tools of the parts that a smoke run skips.
     fn full_run_tools(&self) -> &'static [Tool] {
         match self.name.as_str() {
+            "attacks" if self.kind == Kind::Check => &[Tool::Rclone],
             "programs" => &[
                 Tool::Java,
                 Tool::ProgramLibraries,

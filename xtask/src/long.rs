@@ -329,6 +329,12 @@ fn prepare_oracles<'a>(sh: &'a Shell, xtask: &Path, seed: &str) -> Result<Vec<Ch
             command: cmd!(sh, "{xtask} check sites --seed {seed}"),
             summary_marker: Some("differ from nginx"),
         },
+        Check {
+            name: "attacks",
+            size: "bans with real programs",
+            command: cmd!(sh, "{xtask} check attacks"),
+            summary_marker: Some("that reach nginx"),
+        },
     ])
 }
 

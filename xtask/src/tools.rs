@@ -58,6 +58,7 @@ pub(crate) enum Tool {
     Etcd,
     /// libfaketime, in `$PHALANX_TOOLS/debian`.
     Faketime,
+    Ffuf,
     Fuse,
     H2load,
     Haproxy,
@@ -183,6 +184,7 @@ impl Tool {
             ),
             Self::Etcd => debian(&["etcd-server"], &["usr/bin/etcd"]),
             Self::Faketime => debian_only(&["libfaketime"], &[]),
+            Self::Ffuf => debian(&["ffuf"], &["usr/bin/ffuf"]),
             Self::Fuse => debian(&["fuse3"], &["usr/bin/fusermount3"]),
             Self::H2load => debian(&["nghttp2-client"], &["usr/bin/h2load"]),
             Self::Haproxy => debian(&["haproxy"], &["usr/sbin/haproxy"]),

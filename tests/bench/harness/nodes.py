@@ -147,14 +147,14 @@ def find_leader(nodes):
     return until(leader)
 
 
-def time_until_refused(clients, *request):
-    """Returns the milliseconds until each of the clients gets 401 for a request."""
+def time_until_refused(clients, *request, status=401):
+    """Returns the milliseconds until each of the clients gets this status for a request."""
     start = time.monotonic()
     for client in clients:
         # `until` sleeps for longer than a revocation takes.
-        while client.status(*request) != 401:
+        while client.status(*request) != status:
             if time.monotonic() > start + 60:
-                raise RuntimeError("a revoked credential is still accepted after 60 s")
+                raise RuntimeError(f"the request still does not get {status} after 60 s")
     return (time.monotonic() - start) * 1000
 
 

@@ -1,0 +1,187 @@
+"""Bans, address lists and blocks: how fast they work, and what they cost a served request.
+
+The clients are on loopback. The nodes take them for a trusted proxy, so `X-Forwarded-For` gives the address.
+"""
+import argparse
+import ipaddress
+import itertools
+import random
+import socket
+import statistics
+import time
+from pathlib import Path
+
+from harness.backends import start_origin
+from harness.bans import BASIC, ban, encode_login, store_user, wait_until_limits_are_shared
+from harness.client import encode_request
+from harness.load import Comparison, Wrk, add_comparison_options
+from harness.nodes import ONE_WORKER, Node, find_leader, form_cluster, route, start_node, time_until_refused, upstream
+from harness.processes import check, temporary_file
+from harness.report import print_heading, print_row, show, summarize, time_ms
+from harness.sizes import add_size, size
+
+BEHIND_PROXY = ("--trusted-proxies", "127.0.0.1")
+LIMIT = 10
+DENY_LIST = {"type": "ip", "deny": [{"list": "drop"}]}
+# The time in which an allocator returns free memory.
+IDLE_S = size(15, 0)
+
+# The addresses are divided into slots: /23 for IPv4, and /47 for IPv6. A network is in the lower half of its slot,
+# so no two are merged. The served clients are in the upper halves.
+V4_FIRST_BYTES = [byte for byte in range(1, 224) if byte not in (10, 100, 127, 169, 172, 192, 198, 203)]
+V4_SLOTS = range(len(V4_FIRST_BYTES) << 15)
+# All of 2a00::/8.
+V6_SLOTS = range(0x2A << 39, 0x2B << 39)
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    add_comparison_options(parser)
+    add_size(parser, "--networks", 500_000, 100, "networks in the list")
+    add_size(parser, "--inline", 3_000, 10, "networks in the policy without a list")
+    add_size(parser, "--repeats", 5, 1, "replacements of the list, and blocks")
+    add_size(parser, "--guessers", 100, 1, "guessers, one after the other")
+
+
+def v4_address(slot: int, offset: int) -> str:
+    first_byte, rest = divmod(slot, 1 << 15)
+    return socket.inet_ntoa((V4_FIRST_BYTES[first_byte] << 24 | rest << 9 | offset).to_bytes(4))
+
+
+def v6_address(slot: int, offset: int) -> str:
+    return socket.inet_ntop(socket.AF_INET6, (slot << 81 | offset).to_bytes(16))
+
+
+def generate_networks(count: int) -> list[str]:
+    """Returns random networks, a tenth of them IPv6. Lists of one length have equally many addresses."""
+    v4_slots = enumerate(random.sample(V4_SLOTS, count - count // 10))
+    v6_slots = enumerate(random.sample(V6_SLOTS, count // 10))
+    return ([f"{v4_address(slot, 0)}/{24 + number % 9}" for number, slot in v4_slots]
+            + [f"{v6_address(slot, 0)}/{48 + number % 17}" for number, slot in v6_slots])
+
+
+def generate_client() -> str:
+    """Returns a random address that no generated network has."""
+    if random.random() < 0.1:
+        return v6_address(random.choice(V6_SLOTS), 1 << 80 | random.getrandbits(80))
+    return v4_address(random.choice(V4_SLOTS), 1 << 8 | random.getrandbits(8))
+
+
+def write_list(networks: list[str]) -> Path:
+    return temporary_file("drop.txt", "\n".join(networks) + "\n")
+
+
+def coming_from(network: str) -> dict[str, str]:
+    """Returns the headers of a client with the first address of a network."""
+    return {"x-forwarded-for": network.partition("/")[0]}
+
+
+def deny_list(node: Node, networks: list[str]) -> None:
+    """Stores the list `drop`, and denies it on the route `/list` with the policy `list`."""
+    node.gwctl("address-list", "set", "drop", write_list(networks))
+    node.apply(policies={"list": DENY_LIST}, routes={"list": route("/list", policies=["list"])})
+    check(node.client().status("/list", coming_from(networks[0])) == 403, "the list does not deny")
+
+
+def prepare(_options: argparse.Namespace) -> tuple[list[Node]]:
+    nodes = [Node(*BEHIND_PROXY) for _ in range(3)]
+    form_cluster(nodes)
+    return (nodes,)
+
+
+def find_follower(nodes: list[Node]) -> Node:
+    leader = find_leader(nodes)
+    return next(node for node in nodes if node is not leader)
+
+
+def guesser(options: argparse.Namespace, nodes: list[Node]) -> None:
+    store_user(nodes[0])
+    nodes[0].apply(policies={"ban": ban(LIMIT), "staff": BASIC},
+                   routes={"login": route("/login", policies=["ban", "staff"])})
+    wait_until_limits_are_shared(nodes)
+    clients = [node.client() for node in nodes]
+
+    def count_failures(address: str) -> int:
+        """Goes round the nodes without a pause, until each of them has refused the address."""
+        headers = coming_from(address) | {"authorization": f"Basic {encode_login('guess')}"}
+        statuses = []
+        for client in itertools.cycle(clients):
+            statuses.append(client.status("/login", headers))
+            if statuses[-len(clients):] == [429] * len(clients):
+                return statuses.count(401)
+            check(len(statuses) < 100 * LIMIT, f"the guesser is not banned: {set(statuses)}")
+
+    first = ipaddress.ip_address("198.18.0.1")
+    failures = [count_failures(str(first + number)) for number in range(options.guessers)]
+    check(min(failures) >= LIMIT, f"a guesser was banned after {min(failures)} failures")
+    show(f"failures of a guesser on three nodes, with a limit of {LIMIT} (bar: 12)",
+         f"median {statistics.median(failures):.0f}, worst {max(failures)} of {len(failures)} guessers")
+
+
+def block(options: argparse.Namespace, nodes: list[Node]) -> None:
+    follower = find_follower(nodes)
+    follower.put("routes/open", route("/open"))
+    clients, times_ms = [node.client() for node in nodes], []
+    for number in range(options.repeats):
+        address = str(ipaddress.ip_address("198.19.0.1") + number)
+        check(all(client.status("/open", coming_from(address)) == 200 for client in clients), f"{address} is refused")
+        command_ms = time_ms(follower.gwctl, "block", "add", address, "--for", "1h", "-m", "scraper")
+        times_ms.append(command_ms + time_until_refused(clients, "/open", coming_from(address), status=403))
+    show("from the start of `block add` to the refusal on three nodes (bar: 1 s)", summarize(times_ms))
+
+
+def replacement(options: argparse.Namespace, nodes: list[Node]) -> None:
+    follower = find_follower(nodes)
+    deny_list(follower, generate_networks(options.networks))
+    times_ms = []
+    for _ in range(options.repeats):
+        networks = generate_networks(options.networks)
+        path, clients = write_list(networks), [node.client() for node in nodes]
+        # The old list may have some of the new networks.
+        headers = next(headers for headers in map(coming_from, networks) if clients[0].status("/list", headers) == 200)
+        command_ms = time_ms(follower.gwctl, "address-list", "set", "drop", path)
+        times_ms.append(command_ms + time_until_refused(clients, "/list", headers, status=403))
+    show(f"from the start of `address-list set` until three nodes use {options.networks:,} networks (bar: 3 s)",
+         summarize(times_ms))
+
+
+def cpu(options: argparse.Namespace, _nodes: list[Node]) -> None:
+    origin = start_origin()
+    plain, protected = (start_node(*ONE_WORKER, *BEHIND_PROXY) for _ in range(2))
+    deny_list(protected, generate_networks(options.networks))
+    protected.apply(policies={"ban": ban(LIMIT), "inline": {"type": "ip", "deny": generate_networks(options.inline)}})
+
+    rows = {"a ban": ["ban"], f"a list of {options.networks:,} networks": ["list"],
+            "the ban and the list (bar: 1.1)": ["ban", "list"],
+            f"{options.inline:,} networks in an `ip` policy": ["inline"]}
+    addresses = [generate_client() for _ in range(size(100_000, 10))]
+    table = Comparison(options, "without", "with")
+    for number, (name, policies) in enumerate(rows.items()):
+        path = f"/row-{number}"
+        for node, used in (plain, []), (protected, policies):
+            node.apply(upstreams={"origin": upstream(origin.port)},
+                       routes={f"row-{number}": route(path, upstream="origin", policies=used)})
+        requests = [encode_request(path, coming_from(address)) for address in addresses]
+        table.add(name, Wrk(plain, requests), Wrk(protected, requests))
+    print()
+
+
+def memory(options: argparse.Namespace, _nodes: list[Node]) -> None:
+    small, large = (start_node(*BEHIND_PROXY) for _ in range(2))
+    deny_list(small, generate_networks(1))
+    deny_list(large, generate_networks(options.networks))
+
+    def print_memory(situation: str, field: str) -> None:
+        base, with_list = small.memory_mb(field), large.memory_mb(field)
+        print_row(situation, f"{base:.0f}", f"{with_list:.0f}", f"{with_list - base:+.0f}")
+
+    print_heading("RSS", "one network, MB", f"{options.networks:,} networks, MB", "difference")
+    time.sleep(IDLE_S)
+    print_memory("idle (bar: + 20)", "VmRSS")
+    print_memory("peak", "VmHWM")
+    for node in small, large:
+        node.restart()
+    time.sleep(IDLE_S)
+    print_memory("idle after a restart (bar: + 20)", "VmRSS")
+
+
+PARTS = [guesser, block, replacement, cpu, memory]
