@@ -14,4 +14,5 @@ mod messages;
 mod observability;
 mod policies;
 mod sites;
+mod switches;
 mod upstreams;
