@@ -20,22 +20,51 @@ pub struct Definition {
     pub code: &'static str,
     /// Whose fault the reason is.
     pub fault: Fault,
+    /// The latest phase of a request in which the reason is given.
+    pub phase: Phase,
     /// The meaning, and after `Next:` the next step.
     pub help: &'static str,
 }
 
+/// When a reason is given. A limit can count only the reasons that are given after it has run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// Before any limit: by admission, routing, a switch or a filter.
+    BeforeLimits,
+    /// By authentication or authorization, which follow only the early limits.
+    Access,
+    /// After the limits.
+    AfterLimits,
+}
+
+impl Phase {
+    /// Returns the phase that a row of `declare_reasons!` names, or else the default.
+    pub const fn named_or_default(named: &[Self]) -> Self {
+        match named {
+            [phase, ..] => *phase,
+            [] => Self::AfterLimits,
+        }
+    }
+}
+
 /// Declares reasons of a policy type as constants, and `ALL` with all of them for [`Reason::add`].
-/// Each row has the constant, the name in logs and metrics, the `code` that clients get, and the
-/// [`Fault`]. Its doc comment is for users: the meaning, and after `Next:` what to do. If a team
-/// can't do that, add its next step after `Teams:`.
+/// Each row has the constant, the name in logs and metrics, the `code` that clients get, the
+/// [`Fault`], and the [`Phase`] unless that is `AfterLimits`. Its doc comment is for users: the
+/// meaning, and after `Next:` what to do. If a team can't do that, add its step after `Teams:`.
 #[macro_export]
 macro_rules! declare_reasons {
-    ($($(#[doc = $help:literal])+ $constant:ident $name:literal $code:literal $fault:ident,)*) => {
+    ($(
+        $(#[doc = $help:literal])+
+        $constant:ident $name:literal $code:literal $fault:ident $($phase:ident)?,
+    )*) => {
         $(pub(crate) const $constant: $crate::message::reason::Reason =
             $crate::message::reason::Reason::Added(&$crate::message::reason::Definition {
                 name: $name,
                 code: $code,
                 fault: $crate::message::reason::Fault::$fault,
+                phase: $crate::message::reason::Phase::named_or_default(
+                    &[$($crate::message::reason::Phase::$phase)?],
+                ),
                 help: concat!($($help),+),
             });)*
         pub(crate) const ALL: &[$crate::message::reason::Reason] = &[$($constant),*];
@@ -44,7 +73,10 @@ macro_rules! declare_reasons {
 
 /// Defines [`Reason`]. The rows are as in `declare_reasons!`.
 macro_rules! reasons {
-    ($($(#[doc = $help:literal])+ $variant:ident $word:literal $code:literal $fault:ident,)*) => {
+    ($(
+        $(#[doc = $help:literal])+
+        $variant:ident $word:literal $code:literal $fault:ident $($phase:ident)?,
+    )*) => {
         /// The reason why the gateway itself rejected a request or failed to serve it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
@@ -74,6 +106,7 @@ macro_rules! reasons {
                         name: $word,
                         code: $code,
                         fault: Fault::$fault,
+                        phase: Phase::named_or_default(&[$(Phase::$phase)?]),
                         help: concat!($($help),+),
                     },)*
                     Self::Added(added) => *added,
@@ -92,42 +125,42 @@ reasons! {
     /// The URL is too long.
     /// Next: Raise `target_bytes_max`, or send less in the query.
     /// Teams: Send less in the query, or ask the platform for a higher limit.
-    TargetTooLong "target_too_long" "target_too_long" Client,
+    TargetTooLong "target_too_long" "target_too_long" Client BeforeLimits,
     /// The request has too many or too large headers.
     /// Next: Raise `headers_max` or `head_bytes_max`. Often the cause is a cookie that grows.
     /// Teams: Look for a cookie that grows, or ask the platform for a higher limit.
-    HeadersTooLarge "headers_too_large" "headers_too_large" Client,
+    HeadersTooLarge "headers_too_large" "headers_too_large" Client BeforeLimits,
     /// The body exceeds a `body-limit` policy or `body_bytes_max`.
     /// Next: Raise the limit for this route.
     /// Teams: Raise the limit of your policy. For any other limit, ask the platform.
     BodyTooLarge "body_too_large" "body_too_large" Client,
     /// The client speaks a version of HTTP other than 1.0, 1.1 and 2.
     /// Next: Correct the client.
-    HttpVersion "http_version" "http_version" Client,
+    HttpVersion "http_version" "http_version" Client BeforeLimits,
     /// The request has an `Expect` header other than `100-continue`.
     /// Next: Remove the header in the client.
-    Expectation "expectation" "expectation" Client,
+    Expectation "expectation" "expectation" Client BeforeLimits,
     /// The host does not accept the client certificate of this connection, or that certificate
     /// is revoked or has expired.
     /// Next: Nothing: browsers repeat the request on a new connection.
-    Misdirected "misdirected" "misdirected" Client,
+    Misdirected "misdirected" "misdirected" Client BeforeLimits,
     /// The host requires a client certificate, but the request has come over plain HTTP.
     /// Next: Use HTTPS, or give the route `https_redirect`.
-    MtlsRequired "mtls_required" "denied" Client,
+    MtlsRequired "mtls_required" "denied" Client BeforeLimits,
     /// The route authenticates and its host has a certificate, but the request has come over plain
     /// HTTP.
     /// Next: Use HTTPS. To accept plain HTTP, give the route a match with `scheme: http`.
-    HttpsRequired "https_required" "denied" Client,
+    HttpsRequired "https_required" "denied" Client BeforeLimits,
     /// A client has sent its credential over plain HTTP, although the host has a certificate.
     /// Next: Let the client use HTTPS, and replace its credential. To accept plain HTTP, give the
     /// route a match with `scheme: http`. See docs/reference/tls.md#credentials-need-https.
-    CredentialUnencrypted "credential_unencrypted" "denied" Client,
+    CredentialUnencrypted "credential_unencrypted" "denied" Client BeforeLimits,
     /// The request has come through a proxy that the node does not trust, so the client's address
     /// or its use of HTTPS is unknown.
     /// Next: If a load balancer is in front of the nodes, add it to the setting `trusted_proxies`.
     /// See docs/reference/settings.md#trusted-proxies-and-the-client-ip-address.
     /// Teams: Ask the platform.
-    ProxyUnlisted "proxy_unlisted" "denied" Client,
+    ProxyUnlisted "proxy_unlisted" "denied" Client Access,
     /// The request has passed through such gateways eight times.
     /// Next: Look for an upstream that leads back to the gateway.
     Loop "loop" "loop" Client,
@@ -145,15 +178,15 @@ reasons! {
     /// The client's address is blocked.
     /// Next: `gwctl block list` shows why and for how long. `gwctl block delete` ends the block.
     /// Teams: Ask the platform.
-    AddressBlocked "address_blocked" "denied" Client,
+    AddressBlocked "address_blocked" "denied" Client BeforeLimits,
     /// The host or the route is in maintenance.
     /// Next: `gwctl maintenance list` shows since when. `gwctl maintenance stop` ends it.
-    Maintenance "maintenance" "maintenance" Client,
+    Maintenance "maintenance" "maintenance" Client BeforeLimits,
     // Problems with the route.
     /// No route takes the request.
     /// Next: Compare the request with the nearest routes, which `gwctl route explain METHOD URL`
     /// shows.
-    NoRoute "no_route" "no_route" Client,
+    NoRoute "no_route" "no_route" Client BeforeLimits,
     /// The route redirects to the URL that was requested.
     /// Next: Add a route for the destination, or limit the redirect with `match`.
     RedirectLoop "redirect_loop" "redirect_loop" Client,
@@ -162,17 +195,17 @@ reasons! {
     /// credentials of the browser.
     /// Next: Add the page to `origins`, with `credentials: true` if it needs them. See
     /// docs/reference/authentication.md#cross-site-request-forgery-csrf.
-    OriginDenied "origin_denied" "denied" Client,
+    OriginDenied "origin_denied" "denied" Client Access,
     /// The identity provider can't be reached, or the cluster can't store a logout.
     /// Next: The log has the cause. Check `issuer`, `tls` and firewalls.
     /// Teams: Ask the platform.
     KeysUnavailable "keys_unavailable" "unavailable" Server,
     /// The consumer is disabled.
     /// Next: Enable it if it may call again.
-    ConsumerDisabled "consumer_disabled" "denied" Client,
+    ConsumerDisabled "consumer_disabled" "denied" Client Access,
     /// A token and another credential of the request belong to different consumers.
     /// Next: Send credentials of one consumer.
-    ConsumerDiffers "consumer_differs" "denied" Client,
+    ConsumerDiffers "consumer_differs" "denied" Client Access,
     /// The caller lost its access during a long upload.
     /// Next: The client must send the request again, with a valid credential. See
     /// docs/recipes/identity.md#revoke-keys-tokens-and-sessions.
@@ -181,14 +214,14 @@ reasons! {
     /// `transcode` refuses a gRPC call.
     /// Next: Check the policy. For `authorize`, `gwctl request ID` names the rule. For gRPC calls,
     /// see docs/reference/policies/transcode.md#grpc-clients-on-the-same-route.
-    RuleDenied "rule_denied" "denied" Client,
+    RuleDenied "rule_denied" "denied" Client Access,
     /// The token lacks a scope that an `authorize` policy needs.
     /// Next: The client must ask for the scope that `WWW-Authenticate` names.
-    ScopeMissing "scope_missing" "denied" Client,
+    ScopeMissing "scope_missing" "denied" Client Access,
     /// The service of a `forward-auth` policy gave no answer, or a 5xx.
     /// Next: Look at the service and its upstream: `gwctl targets`.
     /// Teams: Ask the platform.
-    AuthUnavailable "auth_unavailable" "unavailable" Server,
+    AuthUnavailable "auth_unavailable" "unavailable" Server Access,
     /// A `transform` policy can't change the body: it is not valid JSON, or lacks a member that an
     /// expression needs.
     /// Next: Send the same body with `gwctl route try`. The log has the reason at the level
@@ -217,7 +250,7 @@ reasons! {
     /// The node can't reach a majority, so it can't know which API keys were revoked.
     /// Next: Repair the cluster: `gwctl cluster status`. Stop the node if it was removed.
     /// Teams: Ask the platform.
-    Isolated "isolated" "unavailable" Unreachable,
+    Isolated "isolated" "unavailable" Unreachable Access,
     /// A policy waited longer than a minute for something that it needs, such as an answer.
     /// Next: Shorten the timeouts of the upstream that the policy asks.
     /// Teams: Ask the platform.
@@ -286,7 +319,7 @@ reasons! {
     /// cluster's config.
     /// Next: `/readyz` of the node says why. Let the load balancer check it.
     /// Teams: Ask the platform.
-    NoConfig "no_config" "unavailable" Server,
+    NoConfig "no_config" "unavailable" Server BeforeLimits,
     /// The route has a stored policy that this node can't compile, as after the removal of its
     /// type.
     /// Next: Correct the policy, or remove it from the route. `gwctl doctor` names it. See
@@ -364,6 +397,11 @@ impl Reason {
         self.definition().fault
     }
 
+    /// Returns the latest phase of a request in which the reason is given.
+    pub fn phase(self) -> Phase {
+        self.definition().phase
+    }
+
     /// Returns the meaning and the next step, for `gwctl`, the console and the docs.
     pub fn help(self) -> ReasonHelp {
         self.help_for(&Visibility::ALL)
@@ -431,6 +469,7 @@ mod tests {
             name: "rule_denied",
             code: "denied",
             fault: Fault::Client,
+            phase: Phase::Access,
             help: "",
         })]);
     }
