@@ -102,7 +102,10 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
             (policy, _) => policy_or_key(policy.as_ref(), &item.key),
         })
         .column("LIMIT", |item| {
-            let amount = format_amount(item.requests.into(), item.counts_tokens);
+            let mut amount = format_amount(item.requests.into(), item.counts_tokens);
+            if item.counts_failures {
+                amount.push_str(" failures");
+            }
             format!(
                 "{amount} in {}{}",
                 duration::format(item.per),
@@ -172,6 +175,7 @@ mod tests {
             by: "consumer acme".into(),
             requests: 100,
             counts_tokens: false,
+            counts_failures: false,
             per: std::time::Duration::from_secs(86_400),
             each_node: false,
             admitted: 70,
@@ -195,6 +199,13 @@ mod tests {
             each_node: true,
             ..item.clone()
         };
+        let ban = LimitReportItem {
+            counts_failures: true,
+            ..item.clone()
+        };
+        let table = rate_table(&[ban], &NodeNames::from_iter([(NodeId(1), "gw-1")]));
+        assert!(table.contains("100 failures in 1d"), "{table}");
+
         let used = LimitReport {
             node_id: NodeId(1),
             nodes: 2,

@@ -4,8 +4,8 @@ pub(crate) mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_core::message::changes::Dependence;
-use http::HeaderName;
+use gateway_core::message::{changes::Dependence, reason::Reason};
+use http::{HeaderName, StatusCode};
 use model::Name;
 
 use self::source::CredentialSource;
@@ -158,6 +158,18 @@ pub struct Declaration {
     /// The identity of the counts that the cluster stores for a quota. `apply` warns if a change
     /// makes them start again at 0.
     pub stored_counts: Option<StoredCounts>,
+    /// Set for a limit that counts only these failures. Its decision counts nothing, so
+    /// `route explain` runs it.
+    pub failures: Option<CountedFailures>,
+}
+
+/// The responses that a limit counts as failures.
+#[derive(Debug, Clone, Default)]
+pub struct CountedFailures {
+    /// The gateway's own refusals with these reasons.
+    pub reasons: Vec<Reason>,
+    /// Other responses with these statuses.
+    pub statuses: Vec<StatusCode>,
 }
 
 /// Everything that selects the stored counters of a policy, besides the name of the policy.

@@ -64,6 +64,7 @@
 //! | [`cluster`] | queries to other nodes, tasks, and changes of the config |
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`] and [`authenticator`] |
+//! | [`addresses`] | fields that take networks and address lists |
 //! | [`facts`] | the values for expressions |
 //! | `request` | [`Exchange`], [`Hooks`], [`notes`], [`remaining_chain`] and [`outbound`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
@@ -73,6 +74,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+pub mod addresses;
 pub mod admin;
 mod catalog;
 pub mod cluster;
@@ -101,7 +103,7 @@ pub use gateway_core::{
         changes::Dependence,
         error::{Error, ErrorResponse},
         oauth::ProviderOutage,
-        reason::Reason,
+        reason::{Phase, Reason},
         refusal::{Form, ProblemType, Refusal},
         retry_after::retry_after,
     },
@@ -131,7 +133,7 @@ pub use self::{
         start_context::{InstalledPolicies, StartContext},
     },
     credentials::{authenticator, credential_source},
-    declaration::{BodyMembers, Declaration, FieldNames, StoredCounts},
+    declaration::{BodyMembers, CountedFailures, Declaration, FieldNames, StoredCounts},
     identity::{caller, directory},
     policy::{Mismatch, Operations, Policy, StreamVerdict},
     request::{

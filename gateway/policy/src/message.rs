@@ -52,6 +52,7 @@ pub mod grpc {
     pub use gateway_core::message::grpc::{
         Call, GRPC_MESSAGE, GRPC_STATUS, WithStatus,
         compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING, decompress},
+        http_status,
     };
 }
 

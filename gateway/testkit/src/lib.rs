@@ -311,6 +311,7 @@ pub fn respond_to(
 
     let facts = ResponseFacts {
         problem,
+        reason: None,
         id: &ID,
         is_from_policy: false,
         is_failure: false,

@@ -25,7 +25,7 @@ pub(crate) use self::{
 };
 use self::{debt::Debt, pushes::PushState};
 use crate::{
-    Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Timeframe, Timestamp,
+    Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Timestamp,
     log::{Entry, EntryId, Kind, Log},
 };
 
@@ -299,14 +299,17 @@ impl Counter {
 
     /// Records a refusal, and returns the decision with the time until the cost fits.
     pub(crate) fn refuse(&mut self, request: Request, context: Context) -> Decision {
-        let overload = self.overload.get_or_insert_default();
-        overload.refused = overload.refused.wrapping_add(request.cost);
-
+        self.count_refusal(request.cost);
         Decision {
             admission: None,
             refill_after: self.retry_after(request.cost, context),
             needs_name: self.name.is_none(),
         }
+    }
+
+    pub(crate) fn count_refusal(&mut self, cost: u32) {
+        let overload = self.overload.get_or_insert_default();
+        overload.refused = overload.refused.wrapping_add(cost);
     }
 
     /// Returns what a client must know about a cost that does not fit, or `None` if it fits.
@@ -524,9 +527,9 @@ impl Counter {
 
     /// True if forgetting the key changes no decision, on this node or on a peer.
     pub(crate) fn is_idle(&self, context: Context) -> bool {
-        let is_unused = match self.rule.timeframe() {
-            Timeframe::Period(period) => period.is_over(context.wall_clock),
-            Timeframe::Window { .. } | Timeframe::InFlight(_) => self.used() == 0,
+        let is_unused = match self.rule.period() {
+            Some(period) => period.is_over(context.wall_clock),
+            None => self.used() == 0,
         };
         is_unused && self.push.queued.is_none()
     }

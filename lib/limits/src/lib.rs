@@ -54,7 +54,7 @@ mod wire;
 pub use base::clock::Timestamp;
 pub use counter::{Admission, Decision, KeyName, LimitName, Receipt, Shortage};
 pub use gradient::{Bounds, Gradient};
-pub use limiter::{Limiter, Settings, Waiter};
+pub use limiter::{Limiter, Settings, Standing, Waiter};
 pub use node::{NodeBoot, ShortNodeId};
 pub use pusher::{Datagram, Lag, Peers, Pusher, RESERVATION_ROUND_TIMEOUT, Totals};
 pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Timeframe};

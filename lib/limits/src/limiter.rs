@@ -7,6 +7,8 @@
 //!   the peers are asked whether their own holds still exist.
 //! - [`Limiter::reserve`] holds a large cost, and waits unless the peers have left room for it.
 //!
+//! A ban counts only the requests that fail: see `limiter/failures.rs`.
+//!
 //! The limiter does no IO. It queues changed keys and waiting requests for the
 //! [`Pusher`](crate::Pusher), which *pushes* this node's counts to the peers.
 //!
@@ -22,6 +24,7 @@
 //! Holds go through `policies/limits/src/reservation.rs`, and may wait for
 //! `pusher/reservation_round.rs`. `node/src/tasks/quotas.rs` commits quotas to Raft.
 
+mod failures;
 mod stored;
 
 use std::{
@@ -37,6 +40,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 
+pub use self::failures::Standing;
 use crate::{
     Decision, Evictions, Key, KeyName, NodeBoot, Receipt, Request, Rule, Scope, ShortNodeId,
     Shortage, Timestamp, UsageStore,

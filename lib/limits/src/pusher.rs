@@ -22,7 +22,7 @@ use self::{
     reservation_round::ReservationRounds,
 };
 use crate::{
-    Key, Limiter, Malformed, NodeBoot, ShortNodeId, Timestamp,
+    Key, Limiter, Malformed, NodeBoot, Rule, ShortNodeId, Timestamp,
     counter::{Context, PAUSE, Priority},
     limiter::Origin,
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
@@ -115,6 +115,13 @@ pub struct Totals {
     pub excess: u64,
     /// The records that this node has received.
     pub received: u64,
+}
+
+impl Totals {
+    /// False for concurrency limits and bans, whose counts are not admissions that a limit bounds.
+    fn covers(rule: Rule) -> bool {
+        !rule.is_in_flight() && !rule.counts_failures()
+    }
 }
 
 /// Shares the counts of a [`Limiter`] with the peers. Each limiter has at most one.
@@ -265,8 +272,7 @@ impl Pusher {
         let merged = self
             .limiter
             .merge(from, record, sent_at, Origin::Datagram, context);
-        // The statistics leave out concurrency limits.
-        if !record.rule.is_in_flight() {
+        if Totals::covers(record.rule) {
             self.totals.admitted += merged.growth;
             self.totals.excess += merged.excess;
         }
@@ -369,7 +375,7 @@ impl Pusher {
             return Vec::new();
         }
 
-        if !counter.rule().is_in_flight() {
+        if Totals::covers(counter.rule()) {
             self.totals.admitted += u64::from(counter.push.unpushed_cost());
         }
         let records = counter

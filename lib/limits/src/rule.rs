@@ -46,6 +46,13 @@ pub enum Timeframe {
     Period(Period),
     /// A concurrency limit: until the request ends.
     InFlight(Scope),
+    /// A ban: like [`Self::Window`], but only failed requests count.
+    FailureWindow {
+        /// The length of the window, in milliseconds.
+        length_ms: u32,
+        /// Which nodes count together.
+        scope: Scope,
+    },
 }
 
 /// Which nodes count together.
@@ -121,12 +128,9 @@ impl Rule {
 
     /// True if the limit and the window are in range. A rule from a peer may have any values.
     pub(crate) fn is_valid(self) -> bool {
-        let has_valid_timeframe = match self.timeframe {
-            Timeframe::Window { length_ms, .. } => {
-                length_ms > 0 && Duration::from_millis(length_ms.into()) <= Self::WINDOW_MAX
-            }
-            Timeframe::Period(_) | Timeframe::InFlight(_) => true,
-        };
+        let has_valid_timeframe = self
+            .window()
+            .is_none_or(|window| !window.is_zero() && window <= Self::WINDOW_MAX);
         has_valid_timeframe && (1..=Self::LIMIT_MAX).contains(&self.limit)
     }
 
@@ -134,6 +138,17 @@ impl Rule {
     pub fn for_period(self, period: Period) -> Self {
         Self {
             timeframe: Timeframe::Period(period),
+            ..self
+        }
+    }
+
+    /// Returns the same limit and window for failed requests. A rule without a window is unchanged.
+    pub fn for_failures(self) -> Self {
+        let Timeframe::Window { length_ms, scope } = self.timeframe else {
+            return self;
+        };
+        Self {
+            timeframe: Timeframe::FailureWindow { length_ms, scope },
             ..self
         }
     }
@@ -164,7 +179,9 @@ impl Rule {
     /// Returns which nodes count together.
     pub fn scope(self) -> Scope {
         match self.timeframe {
-            Timeframe::Window { scope, .. } | Timeframe::InFlight(scope) => scope,
+            Timeframe::Window { scope, .. }
+            | Timeframe::FailureWindow { scope, .. }
+            | Timeframe::InFlight(scope) => scope,
             Timeframe::Period(_) => Scope::Cluster,
         }
     }
@@ -172,7 +189,9 @@ impl Rule {
     /// Returns the length of the window, if this is a rate limit.
     pub fn window(self) -> Option<Duration> {
         match self.timeframe {
-            Timeframe::Window { length_ms, .. } => Some(Duration::from_millis(length_ms.into())),
+            Timeframe::Window { length_ms, .. } | Timeframe::FailureWindow { length_ms, .. } => {
+                Some(Duration::from_millis(length_ms.into()))
+            }
             Timeframe::Period(_) | Timeframe::InFlight(_) => None,
         }
     }
@@ -181,13 +200,20 @@ impl Rule {
     pub fn period(self) -> Option<Period> {
         match self.timeframe {
             Timeframe::Period(period) => Some(period),
-            Timeframe::Window { .. } | Timeframe::InFlight(_) => None,
+            Timeframe::Window { .. } | Timeframe::FailureWindow { .. } | Timeframe::InFlight(_) => {
+                None
+            }
         }
     }
 
     /// True for a concurrency limit.
     pub fn is_in_flight(self) -> bool {
         matches!(self.timeframe, Timeframe::InFlight(_))
+    }
+
+    /// True for a ban.
+    pub fn counts_failures(self) -> bool {
+        matches!(self.timeframe, Timeframe::FailureWindow { .. })
     }
 
     /// True for a rate limit whose counts can be reset.

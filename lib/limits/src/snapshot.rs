@@ -52,7 +52,7 @@ pub struct Snapshot {
     /// The input for [`Limiter::restore`]. The counts of this process are under
     /// [`NodeBoot::LOCAL`].
     pub parts: BTreeMap<NodeBoot, Vec<u8>>,
-    /// The names of the keys of quotas, without which they can't be stored.
+    /// The names of keys, without which a quota can't be stored, and a ban can't be lifted.
     pub names: Vec<(Key, KeyName)>,
     /// The input for [`Limiter::restore_debt`], after the parts.
     pub debts: Vec<KeyDebt>,
@@ -206,7 +206,7 @@ impl Snapshot {
         context: Context,
     ) {
         if let Some(name) = &counter.name
-            && counter.rule().period().is_some()
+            && (counter.rule().period().is_some() || counter.rule().counts_failures())
             && !entries.is_empty()
         {
             self.bytes += name.limit.policy.len() + name.by.len();

@@ -1,7 +1,8 @@
 //! The JSON for the reports on policies, quotas, limits and the health of targets.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
+use base::cidr::Cidr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +81,8 @@ pub struct KeySelection {
     /// The keys that count the requests of this consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<Name>,
-    /// The keys with exactly this `by` in the report, for example `address 203.0.113.7`.
+    /// The keys with exactly this `by` in the report, for example `address 203.0.113.7`. An IPv6
+    /// address also selects its /64 network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// True to confirm that all keys of `policy` are meant.
@@ -101,7 +103,20 @@ impl KeySelection {
         {
             return false;
         }
-        self.by.as_ref().is_none_or(|wanted| wanted == by)
+        self.by
+            .as_ref()
+            .is_none_or(|wanted| wanted == by || is_counted_in_network(wanted, by))
+    }
+}
+
+/// True if `address` describes an IPv6 address, and `network` the /64 in which `by: address` counts
+/// it. Logs show only the address.
+fn is_counted_in_network(address: &str, network: &str) -> bool {
+    let address = address.strip_prefix("address ").map(str::parse::<IpAddr>);
+    let network = network.strip_prefix("network ").map(str::parse::<Cidr>);
+    match (address, network) {
+        (Some(Ok(address)), Some(Ok(network))) => network.bits() == 64 && network.contains(address),
+        _ => false,
     }
 }
 
@@ -252,6 +267,9 @@ pub struct LimitReportItem {
     /// True if the limit and its usage are tokens of an LLM, and not requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_tokens: bool,
+    /// True if the limit and its usage are failed requests. A key without a remainder is banned.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_failures: bool,
     /// The length of the time window.
     #[serde(with = "crate::duration::Text")]
     pub per: std::time::Duration,
@@ -279,4 +297,26 @@ pub struct NodeCount {
     pub node_id: NodeId,
     /// The number of admitted requests, each multiplied by its cost.
     pub admitted: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_address_selects_only_the_network_in_which_it_is_counted() {
+        for (wanted, by, is_selected) in [
+            ("address 2001:db8::7", "network 2001:db8::/64", true),
+            ("network 2001:db8::/64", "network 2001:db8::/64", true),
+            ("address 2001:db8:0:1::7", "network 2001:db8::/64", false),
+            ("address 2001:db8::7", "network 2001:db8::/48", false),
+            ("address 203.0.113.7", "network 203.0.113.0/24", false),
+        ] {
+            let selection = KeySelection {
+                by: Some(wanted.to_owned()),
+                ..KeySelection::default()
+            };
+            assert_eq!(selection.matches("ban", by), is_selected, "{wanted} {by}");
+        }
+    }
 }

@@ -444,6 +444,32 @@ pub(super) fn body_use(by: &[Property]) -> BodyUse {
     uses.max().unwrap_or_default()
 }
 
+/// What a request must keep to [`describe`] its partition after the exchange is gone.
+#[derive(Debug)]
+pub(super) enum Subject {
+    /// The usual case, which needs no allocation: a network address and its prefix length.
+    Network(IpAddr, u8),
+    Described(String),
+}
+
+impl Subject {
+    pub(super) fn new(by: &[Property], exchange: &Exchange<'_>) -> Self {
+        if let [property @ Property::Network { .. }] = by
+            && let Ok(Value::Network(address, prefix_length)) = property.value(exchange)
+        {
+            return Self::Network(address, prefix_length);
+        }
+        Self::Described(describe(by, exchange))
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Network(address, prefix_length) => describe_network(*address, *prefix_length),
+            Self::Described(text) => text.clone(),
+        }
+    }
+}
+
 /// Returns a human-readable description, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
     let descriptions: Vec<String> = by
@@ -459,10 +485,7 @@ fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
     match value {
         Value::Object(property, name) => format!("{property} {name}"),
         Value::Key(id) => format!("key {id}"),
-        Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
-            format!("address {address}")
-        }
-        Value::Network(address, prefix_length) => format!("network {address}/{prefix_length}"),
+        Value::Network(address, prefix_length) => describe_network(address, prefix_length),
         Value::Header(name, value)
             if model::credential::is_credential(name.as_str())
                 || reveals_credential(&value, exchange) =>
@@ -479,6 +502,13 @@ fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
             format!("{expression} (hidden)")
         }
         Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),
+    }
+}
+
+fn describe_network(address: IpAddr, prefix_length: u8) -> String {
+    match (address, prefix_length) {
+        (IpAddr::V4(_), 32) | (_, 128) => format!("address {address}"),
+        _ => format!("network {address}/{prefix_length}"),
     }
 }
 

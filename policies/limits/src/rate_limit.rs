@@ -6,13 +6,15 @@
 //!
 //! [`Spec`] compiles to a [`RateLimit`]. Its [`Cost`] decides which policy handles the requests:
 //! [`ChargingLimit`] charges the cost on arrival, and [`ReservingLimit`] reserves an estimate until
-//! the response body shows the cost.
+//! the response body shows the cost. With `failures`, [`Ban`] charges only the requests that fail.
 
+mod ban;
 mod body_cost;
 mod calendar;
 mod charges;
 mod charging;
 mod cost;
+mod failures;
 mod fields;
 mod meter;
 mod per;
@@ -27,11 +29,12 @@ use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage, Timeframe};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType,
-    Refusal, Review, Stage, StoredCounts,
+    BodyUse, BuildContext, BuildResult, CountedFailures, Declaration, Exchange, Isolation, Policy,
+    PolicyType, Purpose, Refusal, Review, Stage, StoredCounts,
 };
 
 use self::{
+    ban::Ban,
     calendar::Calendar,
     charging::ChargingLimit,
     cost::Cost,
@@ -48,6 +51,8 @@ use crate::{
 /// Marks the counter kind of a limit of tokens, so that counting starts again when the unit of a
 /// limit changes. No window or calendar period has this bit.
 const KIND_TOKENS: u32 = 1 << 30;
+/// Marks the counter kind of a limit of failures in the same way. No window has this bit.
+const KIND_FAILURES: u32 = 1 << 29;
 
 /// A compiled `rate-limit` or `quota`.
 #[derive(Debug)]
@@ -60,6 +65,8 @@ pub(crate) struct RateLimit {
     /// Longest window first.
     limits: Box<[Limit]>,
     cost: Cost,
+    /// Set if only these failures count.
+    failures: Option<CountedFailures>,
     /// The form in which `by` and `cost` need the request body.
     body: BodyUse,
     on_partition: PartitionRule,
@@ -90,7 +97,7 @@ enum LimitTimeframe {
 impl Limit {
     /// Returns the request to the limiter that charges `cost` to this partition.
     fn request(&self, partition: &Partition, cost: u32, now: Timestamp) -> Request {
-        let unit_flag = if self.counts_tokens { KIND_TOKENS } else { 0 };
+        let unit_flag = self.unit_flag();
         match &self.timeframe {
             LimitTimeframe::Window(rule) => Request {
                 key: partition.key(window_ms(*rule) | unit_flag),
@@ -109,6 +116,23 @@ impl Limit {
                     cost,
                 }
             }
+        }
+    }
+
+    /// Returns the name of this limit's key for the client that `by` describes.
+    fn key_name(&self, by: String) -> KeyName {
+        KeyName {
+            limit: self.name.clone(),
+            by: by.into(),
+        }
+    }
+
+    /// Returns the bit of the counter kind that says what the limit counts.
+    fn unit_flag(&self) -> u32 {
+        match &self.timeframe {
+            LimitTimeframe::Window(rule) if rule.counts_failures() => KIND_FAILURES,
+            _ if self.counts_tokens => KIND_TOKENS,
+            _ => 0,
         }
     }
 
@@ -142,7 +166,9 @@ impl Limit {
 /// Returns the length of a rule's window in milliseconds, or 0 if it has none.
 fn window_ms(rule: Rule) -> u32 {
     match rule.timeframe() {
-        Timeframe::Window { length_ms, .. } => length_ms,
+        Timeframe::Window { length_ms, .. } | Timeframe::FailureWindow { length_ms, .. } => {
+            length_ms
+        }
         Timeframe::Period(_) | Timeframe::InFlight(_) => 0,
     }
 }
@@ -165,7 +191,7 @@ impl PolicyType for RateLimit {
     type Spec = Spec<Rate>;
 
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(spec.compile(context)?.into_policy())
+        Ok(spec.compile(context)?.into_policy(context))
     }
 
     fn review(spec: &Self::Spec, review: &mut Review) {
@@ -174,6 +200,11 @@ impl PolicyType for RateLimit {
 
     fn refuses_in(spec: &Self::Spec) -> Option<Isolation> {
         spec.refuses_in()
+    }
+
+    /// A ban limits no requests that succeed, and a limit of all requests bans nobody.
+    fn is_weakened(old: &Self::Spec, new: &Self::Spec) -> bool {
+        old.counts_failures() != new.counts_failures()
     }
 }
 
@@ -189,7 +220,7 @@ impl PolicyType for QuotaType {
     type Spec = Spec<Quota>;
 
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(spec.compile(context)?.into_policy())
+        Ok(spec.compile(context)?.into_policy(context))
     }
 
     fn review(spec: &Self::Spec, review: &mut Review) {
@@ -202,9 +233,12 @@ impl PolicyType for QuotaType {
 }
 
 impl RateLimit {
-    fn into_policy(self) -> Arc<dyn Policy> {
+    fn into_policy(self, context: BuildContext<'_>) -> Arc<dyn Policy> {
         let policy = Arc::new(self);
-        if matches!(policy.cost, Cost::Body(_) | Cost::Tokens) {
+        if policy.failures.is_some() {
+            let is_dry_run = context.purpose == Purpose::Explain;
+            Arc::new(Ban { policy, is_dry_run })
+        } else if matches!(policy.cost, Cost::Body(_) | Cost::Tokens) {
             Arc::new(ReservingLimit { policy })
         } else {
             Arc::new(ChargingLimit { policy })
@@ -225,6 +259,7 @@ impl RateLimit {
             is_early_limit: declaration.is_early_limit && !counts_tokens,
             parses_request_body: declaration.parses_request_body || counts_tokens,
             stored_counts: self.stored_counts(),
+            failures: self.failures.clone(),
             ..declaration
         }
     }
@@ -352,10 +387,7 @@ impl RateLimit {
     /// Gives a new key the name that the admin API shows.
     fn name_key(&self, limit: &Limit, key: Key, decision: &Decision, exchange: &Exchange<'_>) {
         if decision.needs_name {
-            let name = KeyName {
-                limit: limit.name.clone(),
-                by: partition::describe(&self.by, exchange).into(),
-            };
+            let name = limit.key_name(partition::describe(&self.by, exchange));
             exchange.rates.limiter().set_name(key, name);
         }
     }

@@ -42,7 +42,7 @@ const INCOMPLETE: &str = "The upstream ended the response early";
 
 /// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as
 /// (google/rpc/code.proto), or `None` if they have none.
-fn http_status(headers: &HeaderMap) -> Option<StatusCode> {
+pub fn http_status(headers: &HeaderMap) -> Option<StatusCode> {
     let status = match headers.get(GRPC_STATUS)?.as_bytes() {
         b"0" => 200,                // OK
         b"1" => 499,                // CANCELLED

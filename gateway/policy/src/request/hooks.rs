@@ -12,7 +12,8 @@ use std::{
 use base::clock::Timestamp;
 use gateway_core::{
     message::{
-        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, secrets::AddedSecrets,
+        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, reason::Reason,
+        secrets::AddedSecrets,
     },
     observe::access::PolicyFields,
     support::{
@@ -123,6 +124,9 @@ pub trait ResponseHook: std::fmt::Debug {
 pub struct ResponseFacts<'a> {
     /// The code of the problem document that the gateway has made. `None` for other responses.
     pub problem: Option<&'static str>,
+    /// Why the gateway has refused or failed the request, as in the access log. It can be more
+    /// precise than a client may know.
+    pub reason: Option<Reason>,
     /// The id of the request.
     pub id: &'a HeaderValue,
     /// The counters of rate limits.

@@ -279,7 +279,9 @@ impl PolicyDryRun<'_> {
                 policy.result = PolicyResult::NotReached;
                 continue;
             }
-            let explain = if self.compiled.is_closed(Kind::Policy, &policy.name) {
+            let compiled = self.compiled.policies.get(&policy.name);
+            let is_ban = compiled.is_some_and(|policy| policy.declaration().failures.is_some());
+            let explain = if is_ban || self.compiled.is_closed(Kind::Policy, &policy.name) {
                 Some(Explain::Run)
             } else {
                 self.compiled

@@ -85,6 +85,7 @@ impl Flow<'_> {
         self.ending.resources = self.hooks.take_resources();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
+                reason: reported.reason,
                 is_from_policy: self.is_from_policy,
                 is_failure,
                 ..self.services.facts(self.id, reported.problem)

@@ -278,6 +278,7 @@ impl Services {
     ) -> ResponseFacts<'a> {
         ResponseFacts {
             problem,
+            reason: None,
             id,
             is_from_policy: false,
             is_failure: false,

@@ -159,6 +159,7 @@ examples:
     - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {request_header: {name: a1, max: 9}}}
     - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {response_header: {name: a1, max: 9}}}
     - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
+    - {type: rate-limit, by: address, limit: {requests: 2, per: 1s}, failures: [key_unknown, 404]}
     - {type: quota, by: all, limit: {requests: 2, per: day}, refusal: {body: a1, content_type: text/plain}}
     - {type: quota, by: all, limit: {requests: 2, per: day}}
     - {type: quota, by: all, limits: {a1: {requests: 2, per: day}}}

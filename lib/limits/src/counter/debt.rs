@@ -59,7 +59,9 @@ impl Counter {
 
     /// True if the entries exceed the limit of a key that can have a debt.
     fn has_excess(&self) -> bool {
-        self.charging != Charging::Shared && self.exceeds_limit(self.log.used())
+        self.charging != Charging::Shared
+            && !self.rule.counts_failures()
+            && self.exceeds_limit(self.log.used())
     }
 
     /// Returns when the debt is paid, if the key has one.

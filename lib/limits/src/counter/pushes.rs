@@ -142,6 +142,10 @@ impl Counter {
         }
 
         let unpushed = u64::from(self.push.unpushed_cost());
+        if self.rule.counts_failures() {
+            return unpushed > 0;
+        }
+
         let nodes = u64::from(context.nodes);
         let remaining = u64::from(self.remaining());
         // At least three quarters of the limit remain, and at least two requests for each node.

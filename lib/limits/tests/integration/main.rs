@@ -7,6 +7,7 @@ mod cluster;
 mod datagrams;
 mod debts;
 mod eviction;
+mod failures;
 mod holds;
 mod refunds;
 mod repair;

@@ -198,6 +198,7 @@ fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
     LimitReportItem {
         key: format!("{:016x}", usage.key),
         counts_tokens: limit.is_some_and(|limit| config.counts_tokens(&limit.policy)),
+        counts_failures: usage.rule.counts_failures(),
         policy: limit.and_then(|limit| Name::new(&limit.policy).ok()),
         limit: limit.and_then(|limit| Name::new(limit.limit.as_ref()?).ok()),
         by: name.map(|name| name.by.into()).unwrap_or_default(),

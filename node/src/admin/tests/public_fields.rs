@@ -18,7 +18,7 @@ const PUBLIC: &str = "action address addresses[] after after[] aliases[] allow[]
                       time_zone ttl.* types[] url zone controller datacenter kubernetes.kind \
                       listeners[].hostname listeners[].namespace port registered[] namespaces[] \
                       owns[] targets[] schema.from rule_set.from site.from site.assets \
-                      site.fallback address_list.from address_list.countries[]";
+                      site.fallback failures[] address_list.from address_list.countries[]";
 
 /// The ends of the paths of fields of which viewers see nothing. All others need an `x-text`.
 const CREDENTIALS: &str = "add.* exact headers.* parameters.* query.* refusal.body regex \

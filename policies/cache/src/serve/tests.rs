@@ -368,6 +368,7 @@ impl Rig {
         assert_eq!(sent.state(), State::Forwarded);
         let facts = ResponseFacts {
             problem: (author == Author::Gateway).then_some("unavailable"),
+            reason: None,
             id: &HeaderValue::from_static("id"),
             is_from_policy: author == Author::Policy,
             is_failure: false,

@@ -35,10 +35,10 @@ impl CostHeader {
 /// A worker's reference to the limiter. With a clone of the `Arc` for each request, all workers
 /// would write to one reference count.
 #[derive(Debug)]
-struct WorkerLimiter(Arc<Limiter>);
+pub(super) struct WorkerLimiter(pub(super) Arc<Limiter>);
 
 impl WorkerLimiter {
-    fn get(limiter: &Arc<Limiter>) -> Rc<Self> {
+    pub(super) fn get(limiter: &Arc<Limiter>) -> Rc<Self> {
         thread_local! {
             static LATEST: RefCell<Option<Rc<WorkerLimiter>>> = const { RefCell::new(None) };
         }

@@ -6,13 +6,15 @@ use jiff::tz::TimeZone;
 use limits::{LimitName, PolicyId, Rule, Scope, Timeframe};
 use model::Name;
 use policy::{BodyUse, BuildContext, Isolation, Review, Violations};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{
     Limit, LimitTimeframe, RateLimit,
     calendar::{Calendar, Length},
     cost::{Cost, CostSpec, read_cost},
+    failures::{self, FailureSpec},
     fields, per,
 };
 use crate::{
@@ -28,6 +30,7 @@ const WINDOW_MIN: Duration = Duration::from_millis(100);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, bound(deserialize = "A: Deserialize<'de>"))]
 #[schemars(bound = "A: JsonSchema + CompileLimit", description = A::SUMMARY)]
+#[schemars(transform = A::edit_schema)]
 pub(crate) struct Spec<A> {
     /// Count requests separately for each `consumer`, `group`, API `key`, `address`, `route`,
     /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
@@ -48,6 +51,10 @@ pub(crate) struct Spec<A> {
     /// body with the number. The default is `1`.
     #[serde(default, deserialize_with = "read_cost")]
     cost: CostSpec,
+    /// Count only the requests that fail, and ban a client that has used up the limit. An item is a
+    /// reason from the access log, or a status from 400 to 599. By default, all requests count.
+    #[schemars(length(min = 1, max = 32), extend("x-text" = "plain", "x-level" = 4))]
+    failures: Option<Vec<FailureSpec>>,
     /// What nodes do while they are partitioned from most voters. The default is `local`.
     on_partition: Option<OnPartition>,
     /// Report in `RateLimit` headers how much of the limit is left.
@@ -67,11 +74,17 @@ pub(super) trait CompileLimit {
     /// The description of the policy type in the schema.
     const SUMMARY: &str;
 
+    /// Removes the fields that this syntax refuses from the schema of the policy.
+    fn edit_schema(_schema: &mut Schema) {}
+
     /// Returns the field `requests`. A valid limit has either this field or `tokens`.
     fn requests(&self) -> Option<u32>;
 
     /// Returns the field `tokens`.
     fn tokens(&self) -> Option<u32>;
+
+    /// Returns the error if the limit can't count failures.
+    fn objection_to_failures(&self) -> Option<&'static str>;
 
     /// Compiles the limit. Errors are reported at this path.
     fn timeframe(
@@ -114,6 +127,16 @@ fn zone_default() -> String {
 impl CompileLimit for Quota {
     const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them \
                            after a restart. Needs either `limit` or `limits`.";
+
+    fn edit_schema(schema: &mut Schema) {
+        if let Some(Value::Object(fields)) = schema.get_mut("properties") {
+            fields.retain(|name, _| name != "failures");
+        }
+    }
+
+    fn objection_to_failures(&self) -> Option<&'static str> {
+        Some("is not possible for a quota: use the type rate-limit, whose window can be 1d")
+    }
 
     fn requests(&self) -> Option<u32> {
         self.requests
@@ -173,6 +196,19 @@ impl CompileLimit for Rate {
     const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either \
                            `limit` or `limits`.";
 
+    fn objection_to_failures(&self) -> Option<&'static str> {
+        if self.tokens.is_some() {
+            Some("is not possible with a limit of tokens: write requests in the limit")
+        } else if self.burst.is_some() {
+            Some(
+                "is not possible with burst, which would ban after another number of failures \
+                 than requests: remove it, or add a second limit",
+            )
+        } else {
+            None
+        }
+    }
+
     fn requests(&self) -> Option<u32> {
         self.requests
     }
@@ -226,10 +262,18 @@ impl Rate {
 }
 
 impl<A> Spec<A> {
-    /// Refuses a missing `by`, and a default cost that `max` would lower.
+    /// Refuses a missing `by`, unknown failures, and a default cost that `max` would lower.
     pub(super) fn review(&self, review: &mut Review) {
-        partition::review(Some(&self.by), review);
+        match &self.failures {
+            // A ban without `by` does not compile.
+            Some(items) => failures::review(items, review),
+            None => partition::review(Some(&self.by), review),
+        }
         self.cost.review(review);
+    }
+
+    pub(super) fn counts_failures(&self) -> bool {
+        self.failures.is_some()
     }
 
     /// Returns the isolation in which the policy refuses all requests.
@@ -268,6 +312,13 @@ impl<A> Spec<A> {
             ));
         }
 
+        if self.failures.is_some() {
+            let mut specs = self.limit.iter().chain(self.limits.values());
+            if let Some(message) = specs.find_map(A::objection_to_failures) {
+                violations.add("failures", message.to_owned());
+            }
+        }
+
         let counts_tokens = check_unit(&limits, context, &mut violations);
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         check_distinct_windows(&limits, &mut violations);
@@ -290,7 +341,7 @@ impl<A> Spec<A> {
             .headers
             .then(|| fields::PolicyHeader::new(&limits, is_partitioned));
         let cost_body_use = BodyUse::of(&cost.declare().variables);
-        Ok(RateLimit {
+        let policy = RateLimit {
             counts_name: partition::counts_name(context),
             group: group_with_own_counters(&by, context.group),
             policy_header,
@@ -298,10 +349,15 @@ impl<A> Spec<A> {
             by,
             limits: limits.into(),
             cost,
+            failures: None,
             on_partition: PartitionRule::new(scope, self.on_partition),
             is_shadow: context.is_shadow,
             refused,
-        })
+        };
+        match &self.failures {
+            Some(items) => failures::compile(policy, items, context),
+            None => Ok(policy),
+        }
     }
 }
 

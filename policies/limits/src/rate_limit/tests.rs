@@ -1,4 +1,5 @@
 mod admission;
+mod bans;
 mod costs;
 mod keys;
 mod peers;
@@ -108,13 +109,25 @@ impl Node {
     fn respond_from(
         &self,
         responder: Responder,
-        mut outcome: Outcome,
+        outcome: Outcome,
         headers: &HeaderMap,
     ) -> HeaderMap {
         let mut response = Response::new(ResponseBody::empty());
         response.headers_mut().clone_from(headers);
+        self.run_hooks(responder, None, outcome, response)
+    }
+
+    /// Returns the headers of a response after the hooks.
+    fn run_hooks(
+        &self,
+        responder: Responder,
+        reason: Option<policy::Reason>,
+        mut outcome: Outcome,
+        mut response: Response<ResponseBody>,
+    ) -> HeaderMap {
         let facts = ResponseFacts {
             problem: None,
+            reason,
             id: &HeaderValue::from_static("id"),
             rates: self.rates(),
             now: &|| Timestamp::from_micros(self.now_us),

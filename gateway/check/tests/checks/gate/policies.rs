@@ -389,3 +389,24 @@ fn a_denied_caller_stays_denied_under_another_name() {
     let bad = |groups: &[&str]| consumer("bad", json!({"aliases": ["id-1"], "groups": groups}));
     assert_eq!(flag(&before.with_ops(&[bad(&["banned"])]), &[bad(&[])]), "");
 }
+
+#[test]
+fn a_required_ban_and_a_required_limit_do_not_replace_each_other() {
+    let ban = |failures: Value| {
+        let mut spec = limit(9);
+        spec["failures"] = failures;
+        policy("limit", spec)
+    };
+    let required = |policy: Op| {
+        let requirement = put(Kind::Requirement, "all", &json!({"policies": ["limit"]}));
+        config(&[requirement, policy])
+    };
+
+    let banning = required(ban(json!([404])));
+    assert_ne!(flag(&banning, &[policy("limit", limit(9))]), "");
+    assert_ne!(flag(&banning, &[delete(Kind::Requirement, "all")]), "");
+    assert_eq!(flag(&banning, &[ban(json!([403]))]), "");
+
+    let limiting = required(policy("limit", limit(9)));
+    assert_ne!(flag(&limiting, &[ban(json!([404]))]), "");
+}

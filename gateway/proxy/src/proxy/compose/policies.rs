@@ -247,6 +247,7 @@ impl Upstreams<'_> {
                 })
             );
             let facts = ResponseFacts {
+                reason: failure.as_ref().map(StepFailure::reason),
                 is_from_policy,
                 is_failure,
                 ..self.services.facts(self.id, problem)

@@ -719,3 +719,36 @@ async fn a_refused_preflight_has_the_same_reason_in_the_explanation_and_in_the_m
         }
     }
 }
+
+#[tokio::test]
+async fn a_ban_is_explained_by_its_live_counts_and_counts_no_explanation() {
+    let ban = json!({
+        "type": "rate-limit",
+        "by": "address",
+        "failures": ["key_missing", "client_gone"],
+        "limit": {"requests": 1, "per": "1h"},
+    });
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Policy, "ban", ban),
+            (Kind::Policy, "keys", json!({"type": "api-key"})),
+            respond(&["keys", "ban"]),
+        ],
+    );
+    for _ in 0..2 {
+        let policy = explain(&gateway, &[]).await.policies.swap_remove(0);
+        assert_eq!(policy.result, PolicyResult::Passes, "{policy:?}");
+    }
+
+    let mut client = gateway.client().await;
+    client.write("GET /x HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert_eq!(client.response().await.status, 401);
+
+    let policy = first(&gateway, &[]).await;
+    assert_eq!(policy.status, Some(429));
+    assert_eq!(
+        policy.why.unwrap(),
+        "the failures of address 127.0.0.1: 1 of 1 in `ban`"
+    );
+}

@@ -150,6 +150,7 @@ impl Node {
     ) -> u64 {
         let mut facts = ResponseFacts {
             problem: None,
+            reason: None,
             id: &HeaderValue::from_static("id"),
             rates: self.world.rates.as_ref().unwrap(),
             now: &Timestamp::now,
