@@ -44,7 +44,7 @@ steps:
   # The gateway's own 401 is not the status 401.
   - {send: GET /asking, times: 3, expect: {status: 401, headers: {ratelimit: null}}}
   - {send: GET /asking, headers: {x-api-key: <key.acme>}, expect: {status: 200}}
-  # A status counts, whoever has sent it, and whatever becomes of the response.
+  # A status counts from a target, a cache or the route, also if a page replaces the body.
   - {send: GET /login, times: 2, expect: {status: 401, body: "no: 401"}}
   - {send: GET /login, expect: {status: 429, seen: []}}
   - send: GET /socket

@@ -16,7 +16,7 @@
 use super::Limiter;
 use crate::{Request, Shortage, Timestamp, log::Kind};
 
-/// The state of a key that counts failures. The default is that of a key without any.
+/// The state of a key that counts failures. The default describes a key without failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The sum of the costs of the failures that still count, as far as this node knows.

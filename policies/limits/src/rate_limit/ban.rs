@@ -4,7 +4,7 @@
 //! - An arrival only looks at the counts, so good requests are never refused for their number.
 //!   `lib/limits/src/limiter/failures.rs` says how nodes share the failures.
 //! - A failure is charged before the client gets the head, also above the limit. The hook of an
-//!   early limit sees the refusals of all later policies, and runs before that of `error-pages`.
+//!   early limit sees the refusals of all later policies, before `error-pages` changes them.
 //! - A success forgives nothing. An attacker would log in to its own account between guesses.
 //! - The ban's own refusals don't count, or a client that keeps trying would prolong it.
 //! - A status never matches a refusal of the gateway. Git and browsers first ask without a

@@ -65,10 +65,10 @@ fn find_error(name: &str) -> Option<String> {
     Some(format!("{name} {problem}"))
 }
 
-/// Turns a rate limit into one that counts only these failures.
+/// Makes a rate limit count only these failures.
 ///
 /// # Errors
-/// The other fields of the policy don't fit a ban, or it runs too late to see one of its reasons.
+/// The other fields of the policy don't fit a ban, or it runs too late to see a listed reason.
 pub(super) fn compile(
     mut policy: RateLimit,
     items: &[FailureSpec],
