@@ -23,6 +23,7 @@ use crate::{
         requirement::RequirementSpec,
         revocation, rollout, route, rule_set, schema, secret, sink, site,
         sso::SsoSpec,
+        switch::{block, maintenance},
         tap, targets, tcp_route,
         team::TeamSpec,
         token, top, traffic, undo, upstream, usage, waf,
@@ -116,6 +117,12 @@ enum Command {
     /// Revocations: refuse access tokens before they expire.
     #[command(subcommand)]
     Revocation(revocation::Command),
+    /// Block IP addresses or consumers at once. No `apply` or revert ends a block.
+    #[command(subcommand)]
+    Block(block::Command),
+    /// Maintenance mode: answer a host or a route with 503 and a page.
+    #[command(subcommand)]
+    Maintenance(maintenance::Command),
     /// The signing keys of token issuers.
     #[command(subcommand)]
     Issuer(issuer::Command),
@@ -340,6 +347,8 @@ impl Command {
             Command::Certificate(command) => command.run(global).await,
             Command::Secret(command) => command.run(global).await,
             Command::Revocation(command) => command.run(global).await,
+            Command::Block(command) => Box::pin(command.run(global)).await,
+            Command::Maintenance(command) => Box::pin(command.run(global)).await,
             Command::Issuer(command) => command.run(global).await,
             Command::Cache(command) => command.run(global).await,
             Command::Waf(command) => command.run(global).await,

@@ -40,6 +40,7 @@ pub(crate) mod secret;
 pub(crate) mod sink;
 pub(crate) mod site;
 pub(crate) mod sso;
+pub(crate) mod switch;
 pub(crate) mod tap;
 pub(crate) mod targets;
 pub(crate) mod tcp_route;

@@ -19,6 +19,7 @@ mod files;
 mod floating_ip;
 pub mod foreign_syntax;
 mod health;
+mod maintenance;
 mod overlap;
 mod ownership;
 mod path;
@@ -43,6 +44,7 @@ use std::fmt;
 
 pub use self::boundaries::boundaries;
 pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
+pub use self::maintenance::{MaintenanceError, maintenance_host, maintenance_page};
 pub use self::ownership::{foreign_objects, ownership};
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};

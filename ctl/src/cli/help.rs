@@ -37,7 +37,7 @@ Find a problem:
 
 `gwctl --help` lists all commands, and `gwctl COMMAND --help` explains one.";
 /// The headings of the full help, each with its commands. All other commands follow at the end.
-const GROUPS: [(&str, &str); 5] = [
+const GROUPS: [(&str, &str); 6] = [
     (
         "Diagnosis",
         "doctor top traffic request requests tap targets limits usage cache waf console",
@@ -50,6 +50,7 @@ const GROUPS: [(&str, &str); 5] = [
         "Access",
         "consumer group key secret revocation issuer address-list",
     ),
+    ("Incident", "block maintenance"),
     (
         "Config",
         "plan apply export edit import history diff revert rollback confirm rollout",

@@ -5,7 +5,11 @@ use model::Kind;
 use serde_json::Value;
 
 use crate::{
-    command::object::Spec, error::CommandError, input::field, output::table::join_strings,
+    command::object::{Put, Spec, Verbs},
+    error::CommandError,
+    global::Global,
+    input::field,
+    output::table::join_strings,
 };
 
 /// The options for a consumer.
@@ -55,6 +59,22 @@ Examples:
         let disabled = if spec["disabled"] == true { "yes" } else { "" };
         vec![join_strings(&spec["groups"]), disabled.to_owned()]
     }
+}
+
+/// Blocks a consumer or ends its block, as `gwctl consumer set --disabled` does.
+pub(crate) async fn set_disabled(
+    global: &Global,
+    name: String,
+    disabled: bool,
+    message: Option<String>,
+) -> Result<(), CommandError> {
+    let spec = ConsumerSpec {
+        group: Vec::new(),
+        label: Vec::new(),
+        disabled: Some(disabled),
+    };
+    let set = Verbs::Set(Put::new(name, spec, message));
+    Box::pin(set.run(global)).await
 }
 
 #[cfg(test)]

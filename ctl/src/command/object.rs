@@ -21,7 +21,8 @@ use model::{
 };
 use serde_json::Value;
 
-use self::put::{Mode, Put};
+use self::put::Mode;
+pub(crate) use self::put::Put;
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions, report},

@@ -90,7 +90,8 @@ impl Blocks {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, networks: &[Network]) {
+    /// Deletes the blocks of exactly these networks.
+    pub fn remove(&mut self, networks: &[Network]) {
         for network in networks {
             self.0.remove(network);
         }

@@ -39,6 +39,7 @@ mod secrets;
 mod session;
 mod status;
 mod steps;
+mod switches;
 mod tap;
 mod tokens;
 mod traffic;
@@ -99,6 +100,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         secrets::endpoints,
         session::endpoints,
         status::endpoints,
+        switches::endpoints,
         tap::endpoints,
         tokens::endpoints,
         traffic::endpoints,

@@ -9,6 +9,7 @@ use model::{
         FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter,
         TargetHealthReport,
     },
+    switch::Network,
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,7 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, close_tap);
     responders.add(node, find_targets);
     responders.add(node, renew_lease);
+    responders.add(node, get_trusted_proxies);
 }
 
 async fn renew_lease(node: Arc<Node>, renewal: RenewLease) -> Result<bool, String> {
@@ -48,6 +50,25 @@ async fn find_targets(node: Arc<Node>, query: FindTargets) -> Result<TargetHealt
             query.target.as_deref(),
         )
     })
+}
+
+/// Asks for the networks of the proxies that a node trusts with addresses or identities.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetTrustedProxies;
+
+impl PeerQuery for GetTrustedProxies {
+    const NAME: &'static str = "trusted_proxies";
+    type Answer = Vec<Network>;
+}
+
+async fn get_trusted_proxies(
+    node: Arc<Node>,
+    _: GetTrustedProxies,
+) -> Result<Vec<Network>, String> {
+    let options = &node.settings.options;
+    let proxies = options.trusted_proxies.iter();
+    let all = proxies.chain(&options.trusted_identity_proxies);
+    Ok(all.copied().map(Network::from).collect())
 }
 
 /// Asks when the API keys in this range of names were last used.

@@ -18,11 +18,12 @@ use raft::Past;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::Node;
 use crate::cluster::{
+    gossip::Health,
     handle::{ClusterHandle, others},
     queries::{BoxError, PeerQuery},
 };
@@ -33,6 +34,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// Time limit for [`until_served`].
 const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node that waits for switches looks at its data plane. They can arrive with an
+/// installation, during one, or after a failed one, and no channel reports all of that.
+const SWITCHES_INTERVAL: Duration = Duration::from_millis(5);
 /// A number of members that is never reached, so that [`for_members`] waits for all of them.
 pub(crate) const ALL_MEMBERS: usize = usize::MAX;
 
@@ -51,6 +55,8 @@ pub(crate) enum Goal {
     /// Its data plane serves all that was committed. This covers changes without a new revision:
     /// the steps of canaries, and the rollout of a change from its first node to all nodes.
     Served,
+    /// Its data plane uses all switches that were committed, whichever revision it serves.
+    Switched,
 }
 
 /// Asks a node to answer once it has reached a goal.
@@ -101,6 +107,13 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
                 installed.changed().await?;
             }
         }
+        Goal::Switched => {
+            let cluster = node.cluster.require()?;
+            cluster.consensus.read_barrier(SERVED_TIMEOUT).await?;
+            while !is_switched(node, &cluster)? {
+                sleep(SWITCHES_INTERVAL).await;
+            }
+        }
     }
     Ok(())
 }
@@ -131,6 +144,13 @@ fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String
     Ok(served.revision >= config.revision
         && served.canaries == config.canaries
         && (served.held_back.is_none() || is_on_one_node))
+}
+
+/// True if the data plane uses the switches that this node has applied.
+fn is_switched(node: &Node, cluster: &ClusterHandle) -> Result<bool, String> {
+    let applied = cluster.consensus.config().borrow().clone();
+    let compiled = node.with_gateway(Gateway::compiled_config)?;
+    Ok(compiled.config().switches == applied.switches)
 }
 
 /// Waits up to `limit` until `required` of these members have reached the goal. Returns an empty
@@ -210,6 +230,40 @@ pub(crate) async fn briefly(cluster: &ClusterHandle, goal: Goal, limit: Duration
 /// Waits briefly until all members serve the committed state.
 pub(crate) async fn until_served(cluster: &ClusterHandle) {
     briefly(cluster, Goal::Served, SERVED_TIMEOUT).await;
+}
+
+/// The running members that have not confirmed the newest switches.
+pub(crate) struct LateMembers {
+    /// Those whose gossip arrives.
+    pub(crate) lagging: Vec<NodeId>,
+    /// Those that are silent.
+    pub(crate) unreachable: Vec<NodeId>,
+}
+
+/// Waits briefly until all running members use the committed switches. Then goes on until `limit`
+/// for the members whose gossip arrives, so that a node that is down does not hold up an admin.
+pub(crate) async fn until_switched(cluster: &ClusterHandle, limit: Duration) -> LateMembers {
+    let deadline = Instant::now() + limit;
+    let mut late = briefly(cluster, Goal::Switched, SERVED_TIMEOUT).await;
+    let mut unreachable = Vec::new();
+    loop {
+        for peer in cluster.gossip.peers() {
+            if peer.health != Health::Healthy && late.contains(&peer.node_id) {
+                late.retain(|id| *id != peer.node_id);
+                unreachable.push(peer.node_id);
+            }
+        }
+        if late.is_empty() || Instant::now() >= deadline {
+            return LateMembers {
+                lagging: late,
+                unreachable,
+            };
+        }
+
+        sleep(RETRY_BACKOFF).await;
+        let limit = SERVED_TIMEOUT + cluster.consensus.distance_allowance();
+        late = for_members(cluster, late, ALL_MEMBERS, Goal::Switched, limit).await;
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Removes API keys and admin tokens that expired long ago, and revocations that have expired, so
-//! that they don't pile up.
+//! Removes API keys and admin tokens that expired long ago, and revocations and blocks that have
+//! expired, so that they don't pile up.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,6 +7,7 @@ use base::clock::Timestamp;
 use model::{
     Config, Kind, Op,
     cluster::{Cluster, ClusterChange},
+    switch::SwitchChange,
 };
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
@@ -53,6 +54,7 @@ async fn remove_expired(consensus: &Consensus, clocks: &watch::Receiver<Clocks>)
         let now_s = Timestamp::now().as_secs();
         remove_keys(consensus, now_s).await;
         remove_tokens(consensus, now_s).await;
+        Box::pin(remove_blocks(consensus, Timestamp::from_secs(now_s))).await;
         // The caller adds `FIRST_DELAY`. So a skipped round is retried soon, and a completed one is
         // repeated after `INTERVAL`.
         tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
@@ -94,6 +96,24 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
             return;
         }
         tracing::info!(target: "audit", author = AUTHOR, id, "removed an expired admin token");
+    }
+}
+
+async fn remove_blocks(consensus: &Consensus, now: Timestamp) {
+    let blocks = consensus.cluster().borrow().switches.blocks.clone();
+    if blocks.iter().all(|(_, block)| block.is_active(now)) {
+        return;
+    }
+
+    let change = ClusterChange::Switch {
+        change: SwitchChange::DeleteExpiredBlocks,
+    };
+    match consensus
+        .cluster_change(change, AUTHOR, None, TIMEOUT)
+        .await
+    {
+        Ok(_) => tracing::info!(target: "audit", author = AUTHOR, "removed expired blocks"),
+        Err(error) => tracing::debug!(%error, "expired blocks are removed later"),
     }
 }
 

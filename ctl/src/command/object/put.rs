@@ -67,7 +67,7 @@ pub(crate) struct Put<S: Spec> {
 }
 
 /// Generic options that change any field by its path.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Any field, by its path")]
 struct Fields {
     /// Set a field, such as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON, a
@@ -236,6 +236,22 @@ struct PreparedWrite {
 }
 
 impl<S: Spec> Put<S> {
+    /// Returns the command with only the options of the kind, and a message.
+    pub(crate) fn new(name: String, spec: S, message: Option<String>) -> Self {
+        let mut write_options = WriteOptions::default();
+        write_options.message = message;
+        Self {
+            name,
+            spec,
+            fields: Fields::default(),
+            file: None,
+            if_match: None,
+            _yes: false,
+            write_options,
+            guard_options: GuardOptions::default(),
+        }
+    }
+
     /// Writes the object, and prints the result.
     pub(super) async fn run(
         self,

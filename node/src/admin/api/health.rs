@@ -1,10 +1,10 @@
 //! Reports the state of targets in the cluster, and drains them (docs/design/upstreams.md#drains).
 //!
 //! Every attempt counts at its target until its response, tunnel or connection ends. `gwctl` polls
-//! the counts of all nodes, and the admin API does not wait, so the wait has no upper limit. A node
-//! that does not answer counts as busy.
+//! the counts of all nodes, and the admin API does not wait for them, so that wait has no upper
+//! limit. A node that does not answer counts as busy.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use base::command_line::shell_quote;
 use model::{
@@ -23,9 +23,9 @@ use super::{
     write::{WriteOptions, catch_up},
 };
 use crate::{
-    admin::server::{Answer, ApiError, Call, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::{handle::ClusterHandle, targets::FindTargets},
-    node::Node,
+    node::{Node, wait},
 };
 
 endpoints!(targets, drain, undrain);
@@ -56,7 +56,7 @@ async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
     if !has_drain(cluster, &upstream, &address) {
         find_target(cluster, &upstream, &address).await?;
     }
-    propose(cluster, &call, ClusterChange::Drain { upstream, address }).await?;
+    switch(cluster, &call, ClusterChange::Drain { upstream, address }).await?;
     Ok(reply::empty())
 }
 
@@ -66,7 +66,7 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
     let cluster = &*node.cluster()?;
     catch_up(cluster, &call, WriteOptions::read(&call)?.timeout()).await?;
     if has_drain(cluster, &upstream, &address) {
-        propose(cluster, &call, ClusterChange::Undrain { upstream, address }).await?;
+        switch(cluster, &call, ClusterChange::Undrain { upstream, address }).await?;
         return reply::json(&UndrainResult { was_drained: true });
     }
 
@@ -82,6 +82,18 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
         ))),
         None => reply::json(&UndrainResult { was_drained: false }),
     }
+}
+
+/// Commits the change of a drain, and waits briefly until the nodes use it. The state of the target
+/// shows which of them are late.
+async fn switch(
+    cluster: &ClusterHandle,
+    call: &Context,
+    change: ClusterChange,
+) -> Result<(), ApiError> {
+    Box::pin(propose(cluster, call, change)).await?;
+    Box::pin(wait::until_switched(cluster, Duration::ZERO)).await;
+    Ok(())
 }
 
 fn has_drain(cluster: &ClusterHandle, upstream: &Name, address: &str) -> bool {
