@@ -8,6 +8,8 @@ use serde_json::Value;
 
 use crate::{Name, defaults::is_default, redacted::Secret, upstream::TlsVersion};
 
+/// The maximum number of hosts of a certificate.
+pub const HOSTS_MAX: usize = 1_000;
 /// The maximum size of a file with revocation lists, in bytes.
 pub const CRL_FILE_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of [`ClientAuth::crl`], in bytes. A file in DER format grows by a third as PEM.
@@ -40,7 +42,7 @@ pub struct Certificate {
     /// (SNI, RFC 6066, section 3). By default, the names in the certificate. `*.example` stands for
     /// exactly one label before `.example` (RFC 9525, section 6.3).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 1_000))]
+    #[schemars(length(max = HOSTS_MAX))]
     #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     #[schemars(extend("x-spelling" = "host"))]
     pub hosts: Vec<String>,

@@ -32,8 +32,10 @@ pub use redirect::Redirect;
 pub use regex_prefix::{class_contains, regex_prefix};
 pub use regex_segments::{RegexSegment, regex_segments};
 
-pub(crate) const HOSTS_MAX: usize = 64;
-pub(crate) const MATCHES_MAX: usize = 64;
+/// The maximum number of hosts of a route.
+pub const HOSTS_MAX: usize = 64;
+/// The maximum number of matches of a route.
+pub const MATCHES_MAX: usize = 64;
 /// The maximum number of methods, of headers and of query parameters in a match.
 const PREDICATES_MAX: usize = 16;
 const LABELS_MAX: usize = 16;

@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(crate) const LISTENERS_MAX: usize = 64;
-pub(crate) const HOSTS_MAX: usize = 1_000;
+/// The maximum number of hosts of a TCP route.
+pub const HOSTS_MAX: usize = 1_000;
 
 /// A route for TCP connections. The gateway forwards all bytes unchanged in both directions, and
 /// does not terminate TLS or any other protocol.

@@ -47,6 +47,9 @@ pub use crate::{
 pub struct Options {
     /// The URL of the old gateway, without a path. Routes that can't be translated forward to it.
     pub old_gateway: Option<String>,
+    /// The name of the file to which the caller saves the document, without its folder and
+    /// extension. `None` if the caller has no place for [`Imported::files`].
+    pub document_name: Option<String>,
     /// The file to which the caller writes [`Imported::credentials`].
     pub credentials_file: Option<String>,
     /// Most gateways compare path prefixes as strings: `/a` also matches `/ab`. If true, translated
@@ -72,6 +75,8 @@ pub struct Imported {
     pub document: String,
     /// The document as a value.
     pub value: Value,
+    /// The text of each file that belongs beside the document, by its name.
+    pub files: BTreeMap<String, String>,
     /// The number of routes in the old config.
     pub routes: usize,
     /// The number of these routes that are closed or missing.

@@ -1,6 +1,7 @@
 //! Translates configs of nginx.
 
 mod access;
+mod addresses;
 mod auth_request;
 mod cache;
 mod condition;
@@ -25,6 +26,8 @@ mod upstream;
 mod value;
 mod variable;
 
+use std::collections::HashMap;
+
 pub use self::include::{Files, IncludedFile, matches};
 use self::{
     scope::Scope,
@@ -44,6 +47,8 @@ struct Nginx<'n> {
     output: Output,
     /// The number of routes generated from `map` entries so far.
     map_routes: usize,
+    /// The translated `allow` and `deny`, by the address of their block.
+    access_by_block: HashMap<*const Directive, addresses::Access>,
 }
 
 /// Translates a config of nginx: `nginx.conf`, a file with only servers, or the output of
@@ -89,6 +94,7 @@ pub fn nginx(
         files,
         output: Output::new(file, options),
         map_routes: 0,
+        access_by_block: HashMap::new(),
     };
     // Includes were expanded above, so each remaining one names a missing file.
     for missing in named(&http, "include") {

@@ -1,6 +1,7 @@
 //! Collects the results of an import: the Phalanx document, the findings for the user, and a shell
 //! script that stores the credentials, which a document can't contain.
 
+mod address_lists;
 mod certificates;
 mod client_host;
 mod cors;
@@ -14,22 +15,27 @@ mod users;
 
 use std::collections::BTreeMap;
 
-use model::{Change, Config, Kind, Name, Op, Revision, check, document, policy::NoPolicyTypes};
+use model::{
+    Change, Config, Kind, Name, Op, Revision, address_list::NETWORKS_FILE, check, document,
+    policy::NoPolicyTypes, tcp_route,
+};
 use serde_json::{Map, Value, json};
 
 use self::{forwarding::PathMode, policies::PolicySchemas};
 pub(crate) use self::{forwarding::Source, policies::check_policy};
 use crate::{
     Imported, Options, SourcePosition,
+    field::put,
     report::{Effect, Finding, Leftover, Report},
     rule::Rule,
     text,
 };
 
 /// The kinds of objects in their order in the document. Certificates are only in the script.
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::Upstream,
     Kind::Site,
+    Kind::AddressList,
     Kind::Policy,
     Kind::Group,
     Kind::Consumer,
@@ -92,6 +98,8 @@ pub(crate) struct Output {
     routes: usize,
     /// The number of those routes that are closed or left out.
     closed: usize,
+    /// The text of each address list, by its name.
+    lists: BTreeMap<String, String>,
     /// The lines of the credentials script.
     script: Vec<String>,
     certificates: Vec<certificates::Certificate>,
@@ -146,7 +154,8 @@ impl Output {
         name
     }
 
-    /// Adds a TCP route, and counts it. An earlier route keeps its connections.
+    /// Adds a TCP route, and counts it. An earlier route keeps its connections. A route with too
+    /// many hosts becomes several.
     pub(crate) fn add_tcp_route(
         &mut self,
         preferred_name: &str,
@@ -169,13 +178,18 @@ impl Output {
             return self.skip(position, preferred_name, text);
         }
 
-        self.routes += 1;
-        self.add(
-            Kind::TcpRoute,
-            preferred_name,
-            value,
-            vec![position.to_string()],
-        );
+        let hosts = value["hosts"].as_array().map_or(&[][..], Vec::as_slice);
+        for hosts in divide(hosts, tcp_route::HOSTS_MAX) {
+            let mut route = value.clone();
+            put(&mut route, "hosts", hosts);
+            self.routes += 1;
+            self.add(
+                Kind::TcpRoute,
+                preferred_name,
+                route,
+                vec![position.to_string()],
+            );
+        }
     }
 
     /// Reports something about all routes that are made from a rule.
@@ -317,14 +331,19 @@ impl Output {
         self.report_leftovers(leftovers);
         self.write_certificates();
         self.confirm_client_hosts();
+        self.move_networks_to_lists();
         self.disable_invalid_objects();
         self.report_ports();
         self.report_credentials();
 
         let findings = std::mem::take(&mut self.findings).into_sorted();
+        let files = std::mem::take(&mut self.lists)
+            .into_iter()
+            .map(|(name, text)| (address_lists::file_name(&name), text));
         Imported {
             document: self.write_document(&findings),
             value: self.to_json(),
+            files: files.collect(),
             routes: self.routes,
             closed: self.closed,
             findings,
@@ -414,7 +433,9 @@ impl Output {
     fn violations(&self) -> Vec<model::Violation> {
         let mut value = self.to_json();
         let mut config = self.placeholder_config();
-        assume_uploads(&mut value, &mut config);
+        for kind in [Kind::Site, Kind::AddressList] {
+            assume_uploads(kind, &mut value, &mut config);
+        }
         let (document, mut violations) =
             document::Document::read_leniently(&value.to_string(), &config, &NoPolicyTypes);
         let change = document.change(&config);
@@ -449,19 +470,34 @@ impl Output {
     }
 }
 
-/// Replaces `from` of each site with the digest of a placeholder, as `gwctl apply` does with the
-/// real files. An import reads no folder, because it may run on another machine.
-fn assume_uploads(document: &mut Value, config: &mut Config) {
-    let sites = document.get_mut("sites").and_then(Value::as_object_mut);
-    for (name, site) in sites.into_iter().flatten() {
+/// Divides a list among objects that may each have `length_max` items. An empty list still needs
+/// one object.
+fn divide<T>(items: &[T], length_max: usize) -> Vec<&[T]> {
+    if items.is_empty() {
+        return vec![items];
+    }
+    items.chunks(length_max).collect()
+}
+
+/// Replaces `from` of each object of this kind with the digest of a placeholder, as `gwctl apply`
+/// does with the real files. An import reads no folder, because it may run on another machine.
+fn assume_uploads(kind: Kind, document: &mut Value, config: &mut Config) {
+    let objects = document
+        .get_mut(kind.plural())
+        .and_then(Value::as_object_mut);
+    for (name, object) in objects.into_iter().flatten() {
         let Ok(name) = Name::new(name) else {
             continue;
         };
         let holder = config.holder_of(&name);
-        let page = site["fallback"].as_str().unwrap_or("/index.html");
-        let files = [(page.trim_start_matches('/'), b"page".as_slice())];
-        if let Ok(digest) = config.contents.assume_files(&holder, files)
-            && let Some(fields) = site.as_object_mut()
+        let file = if kind == Kind::Site {
+            let page = object["fallback"].as_str().unwrap_or("/index.html");
+            (page.trim_start_matches('/'), b"page".as_slice())
+        } else {
+            (NETWORKS_FILE, b"192.0.2.0/24\n".as_slice())
+        };
+        if let Ok(digest) = config.contents.assume_files(&holder, [file])
+            && let Some(fields) = object.as_object_mut()
         {
             fields.remove("from");
             fields.insert("digest".to_owned(), json!(digest));

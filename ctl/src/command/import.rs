@@ -108,7 +108,8 @@ pub(crate) struct CommonOptions {
     /// File to import, or `-` for standard input.
     #[arg(value_name = "FILE|-")]
     file: String,
-    /// Write the document to this new file instead of standard output.
+    /// Write the document to this new file instead of standard output. Long lists of addresses get
+    /// their own files beside it.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Write a script to this new file that stores API keys and certificates in the cluster.
@@ -128,7 +129,7 @@ impl Command {
     pub(crate) fn run(self, global: &Global) -> Result<(), CommandError> {
         let common = self.common_options();
         let imported = self.translate(common)?;
-        common.write(global, &imported)?;
+        common.write(global.output, &imported)?;
 
         let has_old_gateway = common.old_gateway.is_some();
         let summary = summary(display_name(&common.file), &imported, has_old_gateway);
@@ -157,6 +158,11 @@ impl Command {
         let read = || input::read(&common.file);
         let mut options = Options {
             old_gateway: common.old_gateway.clone(),
+            document_name: common
+                .save
+                .as_deref()
+                .and_then(Path::file_stem)
+                .map(|name| name.to_string_lossy().into_owned()),
             credentials_file: common
                 .credentials
                 .as_ref()
@@ -243,19 +249,22 @@ fn display_name(path: &str) -> &str {
 }
 
 impl CommonOptions {
-    /// Writes the credentials script if it was requested, and then the document.
-    fn write(&self, global: &Global, imported: &Imported) -> Result<(), CommandError> {
-        let document = match global.output {
+    /// Writes the credentials script if it was requested, and then the document after its files.
+    fn write(&self, format: Format, imported: &Imported) -> Result<(), CommandError> {
+        let document = match format {
             Format::Json => format!("{:#}\n", imported.value),
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
         if let Some(file) = &self.credentials {
             create_new_file(file, &imported.credentials, SCRIPT_MODE)?;
         }
-        match &self.save {
-            Some(file) => create_new_file(file, &document, DOCUMENT_MODE),
-            None => output::write(&document),
+        let Some(file) = &self.save else {
+            return output::write(&document);
+        };
+        for (name, text) in &imported.files {
+            create_new_file(&file.with_file_name(name), text, DOCUMENT_MODE)?;
         }
+        create_new_file(file, &document, DOCUMENT_MODE)
     }
 }
 
@@ -327,6 +336,32 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_list_is_saved_beside_the_document() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = folder.path().join("nginx.conf");
+        let lines = "deny 192.0.2.1; ".repeat(1_000);
+        let text = format!("server {{ {lines} location / {{ proxy_pass http://app; }} }}");
+        fs::write(&config, text).unwrap();
+        let command = Command::Nginx {
+            common: CommonOptions {
+                file: config.display().to_string(),
+                save: Some(folder.path().join("shop.yaml")),
+                credentials: None,
+                old_gateway: None,
+                whole_segments: false,
+            },
+            domains: Vec::new(),
+        };
+
+        let common = command.common_options();
+        let imported = command.translate(common).unwrap();
+        common.write(Format::Yaml, &imported).unwrap();
+        let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
+        assert!(read("shop.yaml").contains("shop-deny.txt"));
+        assert_eq!(read("shop-deny.txt"), "192.0.2.1\n".repeat(1_000));
+    }
 
     #[test]
     fn an_existing_file_is_never_replaced() {

@@ -1,6 +1,6 @@
 //! Access control, authentication, limits and response changes.
 
-use base::{cidr::Cidr, text_file};
+use base::text_file;
 use serde_json::{Value, json};
 
 use super::{
@@ -11,7 +11,6 @@ use super::{
 };
 use crate::{
     Effect,
-    field::put,
     rule::Rule,
     text::{self, is_method},
 };
@@ -119,57 +118,6 @@ impl<'n> Nginx<'n> {
             }
             rule.refused
                 .push(format!("!(request.method in [{}])", methods.join(", ")));
-        }
-    }
-
-    /// Translates `allow` and `deny`. In nginx, the first matching directive wins.
-    fn translate_allow_deny(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        let Some(block) = find_address_rules(scope) else {
-            return;
-        };
-        let address_rules: Vec<&Directive> = block
-            .iter()
-            .filter(|directive| is_address_rule(directive))
-            .collect();
-        for directive in &address_rules {
-            directive.mark_read();
-        }
-
-        let mut allowed = Vec::new();
-        let mut denied = Vec::new();
-        let mut ends_with_deny_all = false;
-        for directive in &address_rules {
-            match (directive.name.as_str(), directive.first()) {
-                (name, "all") => {
-                    ends_with_deny_all = name == "deny";
-                    break;
-                }
-                ("allow", range) if range != "unix:" => allowed.push(range),
-                ("deny", range) if allowed.is_empty() => denied.push(range),
-                // An earlier `allow` may contain this range, and would win.
-                ("deny", _) => {
-                    let text =
-                        "this `deny` follows an `allow`. In a policy `ip`, `deny` always wins";
-                    return rule.close_without_fallback(&directive.position, text);
-                }
-                _ => {}
-            }
-        }
-
-        let position = &address_rules[0].position;
-        if ends_with_deny_all && allowed.is_empty() {
-            rule.treatment.answer("respond", json!({"status": 403}));
-            return;
-        }
-        if ends_with_deny_all || !denied.is_empty() {
-            let accepted = ends_with_deny_all.then_some(allowed.as_slice());
-            close_if_proxy_passes(rule, scope, accepted, &denied);
-
-            let mut policy = json!({"type": "ip"});
-            // Without a final `deny all`, nginx also accepts the addresses that no `allow` lists.
-            put(&mut policy, "allow", ends_with_deny_all.then_some(allowed));
-            put(&mut policy, "deny", denied);
-            self.output.attach(rule, "ip", policy, position);
         }
     }
 
@@ -416,7 +364,7 @@ impl<'n> Nginx<'n> {
     }
 }
 
-fn is_address_rule(directive: &Directive) -> bool {
+pub(super) fn is_address_rule(directive: &Directive) -> bool {
     matches!(directive.name.as_str(), "allow" | "deny")
 }
 
@@ -426,47 +374,6 @@ pub(super) fn find_address_rules<'n>(scope: &Scope<'n>) -> Option<&'n [Directive
     scope
         .blocks()
         .find(|block| block.iter().any(is_address_rule))
-}
-
-/// Closes the rule if its address ranges may accept a proxy of `set_real_ip_from`. Until the nodes
-/// trust that proxy, all its clients have its address. `allowed` is `None` for all addresses.
-fn close_if_proxy_passes(
-    rule: &mut Rule,
-    scope: &Scope<'_>,
-    allowed: Option<&[&str]>,
-    denied: &[&str],
-) {
-    let any_range = |ranges: &[&str], test: &dyn Fn(Cidr) -> bool| {
-        ranges
-            .iter()
-            .any(|range| range.parse::<Cidr>().is_ok_and(test))
-    };
-    // A host name or a socket may stand for any address.
-    let may_pass = |directive: &&Directive| {
-        directive.first().parse::<Cidr>().ok().is_none_or(|proxy| {
-            let overlaps = |range: Cidr| range.includes(&proxy) || proxy.includes(&range);
-            allowed.is_none_or(|ranges| any_range(ranges, &overlaps))
-                && !any_range(denied, &|range| range.includes(&proxy))
-        })
-    };
-    let mut proxies = scope
-        .blocks()
-        .flat_map(|block| named(block, "set_real_ip_from"));
-    let Some(proxy) = proxies.find(may_pass) else {
-        return;
-    };
-
-    let source = if scope.text("real_ip_header") == "proxy_protocol" {
-        "and `proxy_protocol: any`"
-    } else {
-        "and let the proxies write `X-Forwarded-For`"
-    };
-    let text = format!(
-        "`allow` and `deny` may accept the proxy `{}`, and so all its clients. On each node, set \
-         `trusted_proxies` to the addresses in `set_real_ip_from`, {source}. Then open the route",
-        proxy.first()
-    );
-    rule.close_without_fallback(&proxy.position, text);
 }
 
 /// Returns the `limit_req_zone` or `limit_conn_zone` of a limit.

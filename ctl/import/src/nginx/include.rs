@@ -1,6 +1,7 @@
 //! Files that a config includes, and the output of `nginx -T`, which contains all of them.
 
 use super::{
+    addresses,
     directives::is_listed,
     syntax::{self, Directive},
 };
@@ -25,6 +26,8 @@ const HEADING: &str = "# configuration file ";
 const DEPTH_MAX: usize = 10;
 /// The maximum total number of directives in all files.
 const DIRECTIVES_MAX: usize = 500_000;
+/// This many arguments count as a further directive. Each server may include the same blocklist.
+const ARGUMENTS_PER_DIRECTIVE: usize = 10;
 
 /// A placeholder directive for a glob that matches no file. The files may be on another machine.
 pub(super) const MISSING: &str = "missing include";
@@ -99,14 +102,15 @@ fn split_dump(text: &str) -> Vec<(&str, String)> {
 /// Replaces each `include` with the directives of its files. `count` is the number of directives
 /// in all files so far.
 fn expand(
-    directives: Vec<Directive>,
+    mut directives: Vec<Directive>,
     files: &Files<'_>,
     depth: usize,
     count: &mut usize,
 ) -> Result<Vec<Directive>, Error> {
+    addresses::merge_lines(&mut directives);
     let mut expanded = Vec::with_capacity(directives.len());
     for mut directive in directives {
-        *count += 1;
+        *count += 1 + directive.arguments.len() / ARGUMENTS_PER_DIRECTIVE;
         if *count > DIRECTIVES_MAX || depth > DEPTH_MAX {
             let message =
                 "the files include too many others: does a file include itself?".to_owned();

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use model::Kind;
+use model::{Kind, certificate::HOSTS_MAX};
 
-use super::Output;
+use super::{Output, divide};
 use crate::{SourcePosition, host, text};
 
 /// The folders in which ACME clients keep certificates, without a leading dot.
@@ -39,7 +39,7 @@ fn is_ip_address(name: &str) -> bool {
 }
 
 /// A certificate of the old gateway.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Certificate {
     preferred_name: String,
     /// The path of the chain file. Empty if the certificate must be ordered with ACME.
@@ -106,7 +106,11 @@ impl Output {
         // that the other hosts don't depend on that.
         let (wildcards, exact): (Vec<String>, Vec<String>) =
             hosts.iter().cloned().partition(|host| host.contains('*'));
-        for group in [exact, wildcards] {
+        let groups = [
+            divide(&exact, ACME_HOSTS_MAX),
+            divide(&wildcards, ACME_HOSTS_MAX),
+        ];
+        for group in groups.into_iter().flatten() {
             // Without any hosts, keep one empty certificate, so that it is reported.
             if group.is_empty() && !hosts.is_empty() {
                 continue;
@@ -121,7 +125,7 @@ impl Output {
                     chain: String::new(),
                     files: String::new(),
                     is_acme: true,
-                    hosts: group,
+                    hosts: group.to_vec(),
                     position: position.clone(),
                 });
             }
@@ -144,27 +148,36 @@ impl Output {
     }
 
     /// Limits certificates to the hosts of their servers, if they share their files but not their
-    /// options. Otherwise each would serve all names in the file.
+    /// options. Otherwise each would serve all names in the file. A certificate with too many hosts
+    /// becomes several.
     fn separate_shared_files(&mut self) {
         let chains: Vec<String> = self
             .certificates
             .iter()
             .map(|certificate| certificate.chain.clone())
             .collect();
-        for certificate in &mut self.certificates {
+        for mut certificate in std::mem::take(&mut self.certificates) {
             let same_chain_count = chains
                 .iter()
                 .filter(|chain| **chain == certificate.chain)
                 .count();
             if certificate.chain.is_empty() || same_chain_count == 1 {
+                self.certificates.push(certificate);
                 continue;
             }
-            for name in &certificate.hosts {
-                if host::is_valid(name) && !is_ip_address(name) {
-                    certificate
-                        .files
-                        .push_str(&format!(" --host {}", text::shell(name)));
+
+            let mut hosts = std::mem::take(&mut certificate.hosts);
+            text::remove_repeats(&mut hosts);
+            for hosts in divide(&hosts, HOSTS_MAX) {
+                let mut part = certificate.clone();
+                part.hosts = hosts.to_vec();
+                for name in hosts {
+                    if host::is_valid(name) && !is_ip_address(name) {
+                        part.files
+                            .push_str(&format!(" --host {}", text::shell(name)));
+                    }
                 }
+                self.certificates.push(part);
             }
         }
     }

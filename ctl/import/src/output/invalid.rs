@@ -96,7 +96,7 @@ impl Output {
     }
 
     /// Turns an object into a comment, and disables the objects that need it.
-    fn reject(&mut self, key: &Key, reason: &str) -> bool {
+    pub(super) fn reject(&mut self, key: &Key, reason: &str) -> bool {
         let (kind, name) = key;
         let Some(object) = self.objects.get_mut(key).filter(|object| object.is_valid()) else {
             return false;

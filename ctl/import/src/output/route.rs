@@ -3,16 +3,21 @@
 //! A rule with problems becomes a *closed* route. Such a route responds with 501 or forwards to
 //! the old gateway, and has its translated action in a comment, for the user to complete.
 
-use model::{Kind, check::check_route_alone};
+use model::{
+    Kind,
+    check::check_route_alone,
+    route::{HOSTS_MAX, MATCHES_MAX},
+};
 use serde_json::{Map, Value, json};
 
-use super::{Object, Output, Source, forwarding::PathMode};
+use super::{Object, Output, Source, divide, forwarding::PathMode};
 use crate::{
     Effect, SourcePosition,
     address::Address,
     field::put,
     listener::{self, Listener, Reach},
     path::Path,
+    report::Origin,
     rule::{Condition, Rewrite, Rule, Treatment},
 };
 
@@ -93,14 +98,16 @@ impl Output {
         Address::parse(self.options.old_gateway.as_deref()?)
     }
 
-    /// Adds the route for a rule, open or closed, and counts it for the summary.
+    /// Adds the routes for a rule, open or closed, and counts the rule for the summary.
     fn add_rule(&mut self, mut rule: Rule, mode: PathMode, source: Source) {
+        let origins: Vec<Origin> = rule
+            .parents
+            .iter()
+            .cloned()
+            .chain([rule.origin()])
+            .collect();
         // Findings must have the name that the route gets in the document.
-        let name = self.unique_name(Kind::Route, &rule.name);
-        for origin in rule.parents.iter().cloned().chain([rule.origin()]) {
-            self.findings.record_route(origin, &name);
-        }
-        rule.name = name;
+        rule.name = self.unique_name(Kind::Route, &rule.name);
 
         resolve_https_redirect(&mut rule);
         self.drop_reserved_headers(&mut rule);
@@ -121,9 +128,21 @@ impl Output {
             self.report_forwarding(&rule, mode, source);
         }
 
-        let route = self.write_route(&rule, mode);
-        let name = self.add(Kind::Route, &rule.name, route.value, route.comments);
-        self.rules.insert(name, (rule, mode));
+        for (index, mut part) in split(&rule).into_iter().enumerate() {
+            if index > 0 {
+                part.name = self.unique_name(Kind::Route, &rule.name);
+                part.is_synthetic = true;
+                let note = format!("More hosts or matches of `{}`.", rule.name);
+                part.notes.push(note);
+            }
+            for origin in &origins {
+                self.findings.record_route(origin.clone(), &part.name);
+            }
+
+            let route = self.write_route(&part, mode);
+            self.objects.insert((Kind::Route, part.name.clone()), route);
+            self.rules.insert(part.name.clone(), (part, mode));
+        }
     }
 
     /// Closes a route that is in the document already. It does not forward to the old gateway,
@@ -250,6 +269,22 @@ impl Output {
             comments.extend(reopening_instructions(rule, placeholder_field, &action));
         }
     }
+}
+
+/// Divides the hosts and conditions of a rule among copies that each fit into a route. The copies
+/// name the same policies, so they share the counts of limits.
+fn split(rule: &Rule) -> Vec<Rule> {
+    let mut parts = Vec::new();
+    for hosts in divide(&rule.hosts, HOSTS_MAX) {
+        for conditions in divide(&rule.conditions, MATCHES_MAX) {
+            parts.push(Rule {
+                hosts: hosts.to_vec(),
+                conditions: conditions.to_vec(),
+                ..rule.clone()
+            });
+        }
+    }
+    parts
 }
 
 /// Returns the comment lines that tell the user to replace `placeholder_field` with `action`.

@@ -8,6 +8,7 @@ mod deck;
 mod fails_closed;
 mod faithful;
 mod gateway_rules;
+mod large_configs;
 mod listeners;
 mod nginx_files;
 mod nginx_order;
@@ -23,6 +24,7 @@ mod usual_setups;
 use gateway_proxy::CompiledConfig;
 use model::{
     Change, Config, Kind, Name, Op,
+    address_list::NETWORKS_FILE,
     api::ExplainRequest,
     document::{Document, canonical},
 };
@@ -57,19 +59,23 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     config
 }
 
-/// Gives each site `index.html` and `sub/index.html` instead of the files that `from` names.
+/// Gives each site `index.html` and `sub/index.html`, and each address list one network, instead of
+/// the files that `from` names.
 fn assume_uploads(document: &mut Document, config: &mut Config) {
     for ((kind, name), doc) in &mut document.objects {
-        if *kind == Kind::Site {
-            let holder = config.holder_of(name);
-            let files = ["index.html", "sub/index.html"].map(|path| (path, b"page".as_slice()));
-            let digest = config.contents.assume_files(&holder, files).unwrap();
+        let files: &[(&str, &str)] = match kind {
+            Kind::Site => &[("index.html", "page"), ("sub/index.html", "page")],
+            Kind::AddressList => &[(NETWORKS_FILE, "192.0.2.0/24\n")],
+            _ => continue,
+        };
+        let holder = config.holder_of(name);
+        let files = files.iter().map(|(path, text)| (*path, text.as_bytes()));
+        let digest = config.contents.assume_files(&holder, files).unwrap();
 
-            let mut site: Value = serde_json::from_slice(doc).unwrap();
-            site.as_object_mut().unwrap().remove("from").unwrap();
-            site["digest"] = json!(digest);
-            *doc = canonical(&site);
-        }
+        let mut object: Value = serde_json::from_slice(doc).unwrap();
+        object.as_object_mut().unwrap().remove("from").unwrap();
+        object["digest"] = json!(digest);
+        *doc = canonical(&object);
     }
 }
 
