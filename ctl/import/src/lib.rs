@@ -75,7 +75,7 @@ pub struct Imported {
     pub document: String,
     /// The document as a value.
     pub value: Value,
-    /// The text of each file that belongs beside the document, by its name.
+    /// The text of each file that belongs next to the document, by its name.
     pub files: BTreeMap<String, String>,
     /// The number of routes in the old config.
     pub routes: usize,

@@ -109,7 +109,7 @@ pub(crate) struct CommonOptions {
     #[arg(value_name = "FILE|-")]
     file: String,
     /// Write the document to this new file instead of standard output. Long lists of addresses get
-    /// their own files beside it.
+    /// their own files next to it.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Write a script to this new file that stores API keys and certificates in the cluster.

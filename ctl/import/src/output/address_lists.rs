@@ -1,4 +1,4 @@
-//! Moves long lists of networks from policies `ip` to address lists, whose files are saved beside
+//! Moves long lists of networks from policies `ip` to address lists, whose files are saved next to
 //! the document.
 
 use base::cidr::Cidr;
@@ -55,7 +55,7 @@ impl Output {
         let position = list.position().unwrap_or_else(|| self.start.clone());
         self.report_step(
             &position,
-            format!("the networks are in `{file}`: keep this file beside the document"),
+            format!("the networks are in `{file}`: keep this file next to the document"),
         );
         self.objects.insert((Kind::AddressList, name.clone()), list);
         self.lists.insert(name.clone(), text);
@@ -77,7 +77,7 @@ impl Output {
         });
         let reason = format!(
             "policies.{}: has too many networks. Import again with `--save FILE`, which writes \
-             them to an address list beside the document",
+             them to an address list next to the document",
             key.1
         );
         self.reject(key, &reason);

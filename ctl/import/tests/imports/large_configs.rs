@@ -61,7 +61,7 @@ fn install(imported: &Imported) -> CompiledConfig {
         .unwrap()
 }
 
-/// Returns the fields of the route for a URL, except those that select its requests.
+/// Returns the fields of the route for a URL, without `hosts` and `match`.
 fn handling(imported: &Imported, compiled: &CompiledConfig, url: &str) -> Value {
     let name = route(compiled, "GET", url).unwrap();
     let mut fields = imported.value["routes"][name.as_str()].clone();
