@@ -155,6 +155,17 @@ export const failedRequests = (query) => get("requests", query);
 export const drain = (verb, upstream, target, message) =>
   request("POST", `upstreams/${segment(upstream)}/${verb}`, { query: { message }, body: { target } });
 
+/** @returns {Promise<Api.SwitchList>} */
+export const switches = () => get("switches");
+
+/**
+ * @param {"blocks/add" | "blocks/delete" | "maintenance/start" | "maintenance/stop"} path
+ * @param {object} body
+ * @param {{message: string, team?: string}} query
+ * @returns {Promise<Api.SwitchResult>}
+ */
+export const changeSwitch = (path, body, query) => request("POST", path, { body, query });
+
 /** @returns {Promise<Api.ReasonHelpList>} */
 export const reasons = () => get("reasons");
 

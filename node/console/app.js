@@ -29,6 +29,7 @@ const PAGES = new Map(Object.entries({
   upstreams: () => import("./pages/upstreams.js"),
   config: () => import("./pages/config.js"),
   object: () => import("./pages/object.js"),
+  switches: () => import("./pages/switches.js"),
   cluster: () => import("./pages/cluster.js"),
   node: () => import("./pages/node.js"),
   history: () => import("./pages/history.js"),

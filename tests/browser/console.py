@@ -34,6 +34,7 @@ PAGES = [
     ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
     ("?page=config&kind=site", "Sites", "gwctl site set"),
     ("?page=config&kind=address_list", "Address lists", "gwctl address-list set"),
+    ("?page=switches", "Switches", "Blocked addresses"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
     ("?page=object&kind=group&name=partners", "partners", "create upstream shop"),
@@ -56,8 +57,8 @@ def apply(document, message):
     return json.loads(written)["revision"]
 
 
-def status(path, key):
-    connection = http.client.HTTPConnection(CLUSTER["proxy"])
+def status(path, key, client=None):
+    connection = http.client.HTTPConnection(CLUSTER["proxy"], source_address=client and (client, 0))
     connection.request("GET", path, headers={"host": "shop.example", "x-api-key": key})
     return connection.getresponse().status
 
@@ -593,6 +594,70 @@ def filters_by_team_and_edits_its_route(ana):
     shell("gwctl route delete web.home --wait all")
 
 
+def blocks_an_address_during_a_freeze(ana):
+    scraper = "127.0.0.77"
+    limit = {"type": "rate-limit", "by": "address", "limit": {"requests": 1, "per": "1d"}}
+    apply({"policies": {"once": limit}, "routes": {"night": shop_route("/night", policies=["once"])}}, "a limit")
+    assert [status("/night", "", scraper) for _ in range(2)] == [200, 429]
+    ana.open("?page=switches", "Switches")
+    expect(ana.page.get_by_role("row").filter(has_text=scraper).get_by_role("button")).to_have_text("Block")
+
+    shell("gwctl cluster freeze night")
+    ana.open("?page=requests&route=night", "Requests")
+    ana.sees("has frozen the config")
+    ana.begin("Block")
+    expect(ana.dialog.get_by_label("Addresses")).to_have_value(scraper)
+    ana.check_barriers()
+    ana.write("Duration", "soon")
+    ana.press("Block")
+    ana.sees("For a block without an end, write ever")
+    ana.check_log(400)
+    ana.write("Duration", "12h")
+    ana.write("Message", MARKUP)
+    ana.press("Block")
+    ana.sees(f"gwctl block add {scraper} --for 12h")
+    ana.close_dialog()
+    assert status("/night", "", scraper) == 403
+
+    ana.open("?page=switches", "Switches")
+    expect(ana.page.get_by_role("group", name="Blocks")).to_contain_text(f"{scraper}{MARKUP}ana")
+    ana.check_barriers()
+    ana.begin("Unblock")
+    ana.press("Unblock")
+    ana.sees("Unblocked.")
+    ana.close_dialog()
+    assert status("/night", "", scraper) == 429
+    shell("gwctl cluster unfreeze")
+    # Viewers see this block, but no button for it.
+    shell(f"gwctl block add 203.0.113.7 --for ever -m '{MARKUP}'")
+
+
+def starts_and_stops_a_maintenance(ana):
+    ana.open("?page=switches", "Switches")
+    ana.begin("Start a maintenance")
+    ana.check_barriers()
+    ana.write("Name", "shop.example")
+    ana.write("Except", "127.0.0.78")
+    ana.write("Page", MARKUP)
+    ana.press("Start")
+    ana.sees("gwctl maintenance start --host shop.example --except 127.0.0.78")
+    ana.close_dialog()
+    assert (status("/night", ""), status("/night", "", "127.0.0.78")) == (503, 200)
+
+    ana.open("?page=explain&url=http://shop.example/night", "Explain")
+    ana.sees("the host shop.example is in maintenance")
+    ana.open("?", "Overview")
+    ana.sees("In maintenance: shop.example")
+    ana.check_barriers()
+    ana.press("switches", "link")
+    ana.begin("Stop")
+    ana.press("Stop")
+    ana.sees("Stopped.")
+    ana.close_dialog()
+    ana.sees("No host or route is in maintenance")
+    assert status("/night", "") == 200
+
+
 def guards_a_change_and_confirms_it(ana, key):
     change = ana.page.get_by_role("region", name="Open change")
     with traffic("/orders", key):
@@ -763,7 +828,8 @@ def is_logged_out_with_the_token(ana):
 
 
 def has_no_buttons(viewer):
-    expect(viewer.page.locator("main").get_by_role("button", name=re.compile(r"^(Accept|Add|Edit|Delete|Revert|Apply|Issue|Revoke)\b"))).to_have_count(0)
+    labels = re.compile(r"^(Accept|Add|Edit|Delete|Revert|Apply|Issue|Revoke|Block|Unblock|Start)\b")
+    expect(viewer.page.locator("main").get_by_role("button", name=labels)).to_have_count(0)
 
 
 def survives_dead_nodes(viewer):
@@ -808,6 +874,8 @@ def every_page():
         declines_and_confirms_the_loss_in_a_plan(ana)
         confirms_a_loss_that_the_plan_did_not_have(ana)
         filters_by_team_and_edits_its_route(ana)
+        blocks_an_address_during_a_freeze(ana)
+        starts_and_stops_a_maintenance(ana)
         ana.check_log()
         ana.check_types()
         viewer = Visitor(browser, CLUSTER["page_of_gwctl"])

@@ -175,6 +175,8 @@ def sees_only_what_a_team_can_use(ana):
         ("?page=history&kind=audit", "History", "Audit log"),
         ("?page=cluster", "Cluster", "Add a node"),
         ("?page=upstreams", "Upstreams", "Drain"),
+        ("?page=switches", "Switches", "addresses"),
+        ("?page=requests", "Requests", "Block"),
         ("?page=config&kind=team", "Teams", "Apply a document"),
         ("?page=object&kind=team&name=pay", "pay", "Edit YAML"),
     ]:

@@ -28,6 +28,7 @@ TYPES = {
     "consumers": "Items<Api.Consumer>", "consumers/.*": "Item<Api.Consumer>", "keys": "Items<Api.ShownKey>",
     "policies": "Items<Api.Specs['policies']>", "policy-stats": "PolicyStatsReport", "cache": "CacheReport",
     "waf/exceptions": "SuggestedExceptions", "rollouts": "RolloutStatus",
+    "switches": "SwitchList", "blocks/.*|maintenance/.*": "SwitchResult",
 }
 
 expect.set_options(timeout=PATIENCE_MS)

@@ -101,7 +101,9 @@ function answer(explanation) {
   const rows = parameter("all") ? candidates : closest(candidates);
   const dropped = Object.entries(explanation.drop_reasons ?? {});
   const refusing = policies.find((policy) => policy.result === "refuses");
-  const outcome = refusing
+  const outcome = refused
+    ? `, but the gateway refuses it: ${refused}.`
+    : refusing
     ? [", but the policy ", named("policy", refusing.name), ` refuses it with ${refusing.status}.`]
     : `: ${action}`;
   const reasons = legend([explanation.reason, ...policies.map((policy) => policy.reason)]);
@@ -111,7 +113,7 @@ function answer(explanation) {
   return [
     route
       ? notice(
-        refusing ? "warn" : "good",
+        refused || refusing ? "warn" : "good",
         ["The route ", named("route", route), " matches this request", outcome],
       )
       : notice("bad", other),

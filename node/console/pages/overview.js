@@ -1,7 +1,7 @@
 // Is all well? If not: the problems that the nodes report.
 
 import * as api from "../api.js";
-import { card, icon, meter, named, revisionLink } from "../parts/blocks.js";
+import { card, icon, meter, named, notice, revisionLink } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
 import { errorShare, figures, nameColumn, NO_REQUESTS, objectsOf, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
@@ -9,7 +9,7 @@ import { count, duration, gwctl, percent, plural, relative } from "../parts/form
 import { isOpen, problemList, worstTone } from "../parts/problems.js";
 import { canaryBadge } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
-import { known, nodeName, timeOptions, timeRange } from "../state.js";
+import { known, link, nodeName, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -17,15 +17,17 @@ export const title = () => "Overview";
 export const command = () => gwctl(["traffic"], timeOptions());
 
 export async function load() {
-  const [routes, consumers, series, report, history] = await Promise.all([
+  const [routes, consumers, series, report, history, switches] = await Promise.all([
     api.traffic({ since: timeRange(), limit: 10 }),
     api.list("consumers", { traffic: timeRange(), q: "errors>0", sort: "-errors", limit: 5 }),
     api.series({ since: timeRange() }),
     api.problems(),
     api.history({ limit: 100 }),
+    api.switches(),
   ]);
   const failing = consumers.items.flatMap((item) => item.traffic ?? []);
   return () => [
+    maintenanceNotice(switches.maintenances),
     verdict(report, routes.total, history.items),
     charts(series),
     h(
@@ -45,6 +47,19 @@ export async function load() {
       ),
     ),
   ];
+}
+
+/** @param {Api.ListedMaintenance[]} maintenances */
+function maintenanceNotice(maintenances) {
+  const [first, ...others] = maintenances;
+  return first && notice(
+    "warn",
+    `In maintenance: ${first.host ?? `route ${first.route}`}`,
+    others.length > 0 && ` and ${count(others.length)} more`,
+    ". Clients get 503. See the ",
+    h("a", { href: link({ page: "switches" }) }, "switches"),
+    ".",
+  );
 }
 
 /**

@@ -1,7 +1,17 @@
 // The details of one failed or refused request.
 
 import * as api from "../api.js";
-import { badge, card, heading, legend, named, notice, revisionLink, withCode } from "../parts/blocks.js";
+import {
+  badge,
+  blockButton,
+  card,
+  heading,
+  legend,
+  named,
+  notice,
+  revisionLink,
+  withCode,
+} from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, relative, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
@@ -45,9 +55,15 @@ export function status({ status, grpc_status, reason }) {
   return h("span", {}, badge(status >= 500 ? "bad" : "warn", `${status}${grpc}`), " ", reason);
 }
 
+/** The client's address, with a button that blocks it. @param {Api.FailedRequest} request */
+export function clientAddress({ client, reason }) {
+  const button = reason !== "address_blocked" && blockButton(client);
+  return [client, button && [" ", button]];
+}
+
 /** @param {Api.FailedRequest} request */
 function details(request) {
-  const { route = "(none)", consumer, client, reason, policy, attempts, method, url } = request;
+  const { route = "(none)", consumer, reason, policy, attempts, method, url } = request;
   const node = known.cluster?.members.find((member) => member.id === request.node_id);
   const source = attempts.length ? "from the target" : "from the route or a policy";
   // The revision may be a change of another owner.
@@ -60,7 +76,7 @@ function details(request) {
     ["Node", [node?.name ?? `${request.node_id}`, ", with ", revision]],
     ["Request", h("code", {}, requestLine(request))],
     ["Route", named("route", route)],
-    ["Caller", consumer ? [named("consumer", consumer), `, from ${client}`] : client],
+    ["Caller", [consumer && [named("consumer", consumer), ", from "], clientAddress(request)]],
     ["Upstream", request.upstream && named("upstream", request.upstream)],
     ["Status", [status(request), !reason && source]],
     ["Refused by", policy && named("policy", policy)],

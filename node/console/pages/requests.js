@@ -7,7 +7,7 @@ import { duration, gwctl, relative, sentence } from "../parts/format.js";
 import { teamFilter } from "../parts/owners.js";
 import { table } from "../parts/table.js";
 import { chosenTeam, go, link, parameter } from "../state.js";
-import { requestLine, status } from "./request.js";
+import { clientAddress, requestLine, status } from "./request.js";
 
 /** The parameters of the URL, with an example of each. */
 const FILTERS = { route: "orders", consumer: "acme", reason: "key_missing", status: "429 or 5xx" };
@@ -94,7 +94,7 @@ function list(rows) {
       },
       { name: "Status", style: "short", cell: status },
       { name: "Route", cell: (row) => named("route", row.route ?? "(none)") },
-      { name: "Caller", cell: (row) => row.consumer ? named("consumer", row.consumer) : row.client },
+      { name: "Caller", cell: (row) => row.consumer ? named("consumer", row.consumer) : clientAddress(row) },
       { name: "Took", style: "number", cell: (row) => duration(row.duration_ms) },
     ],
   });

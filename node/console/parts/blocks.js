@@ -15,6 +15,7 @@ const ICONS = {
   policies: "M10 2.5l6 2.2v5c0 3.8-2.5 6.4-6 7.8-3.5-1.4-6-4-6-7.8v-5z",
   certificates: "M4.5 9h11v8h-11zM7 9V6a3 3 0 0 1 6 0v3M10 12v2",
   config: "M3 6h7M14 6h3M3 14h3M10 14h7M14 6a2 2 0 1 1-4 0 2 2 0 0 1 4 0M10 14a2 2 0 1 1-4 0 2 2 0 0 1 4 0",
+  switches: "M17.5 10a7.5 7.5 0 1 1-15 0 7.5 7.5 0 0 1 15 0M4.7 4.7l10.6 10.6",
   cluster: "M10 2.5l6.5 3.75v7.5L10 17.5l-6.5-3.75v-7.5zM3.5 6.25L10 10l6.5-3.75M10 10v7.5",
   history: "M17.5 10a7.5 7.5 0 1 1-15 0 7.5 7.5 0 0 1 15 0M10 5.5V10l3 2",
   explain: "M17.5 10a7.5 7.5 0 1 1-15 0 7.5 7.5 0 0 1 15 0M8 8a2 2 0 1 1 3 1.7c-.7.4-1 .8-1 1.5M10 14v.1",
@@ -108,6 +109,13 @@ export function changeButton(label, begin, style = "", ignoresFreeze = false) {
   return session?.role !== "viewer" &&
     h("button", { type: "button", class: style, disabled, onclick }, label);
 }
+
+/** False for a team, which can neither see nor change the blocks of addresses. */
+export const mayBlock = () => mayCall("POST /v1/blocks/add");
+
+/** A button that blocks a client's address, also during a freeze. @param {string} network */
+export const blockButton = (network) =>
+  mayBlock() && changeButton("Block", (forms) => forms.addBlock(network), "small", true);
 
 /**
  * Links to the parts of a page, if the user has several.

@@ -12,6 +12,7 @@ import { checkIsNew, effects, planDocument } from "./plans.js";
 export { showFailure } from "./change.js";
 export { editYaml } from "./editor.js";
 export { addException, finishCanary, purge, renew, steerCanary } from "./operations.js";
+export { addBlock, deleteBlock, startMaintenance, stopMaintenance } from "./switches.js";
 import { belongsToController, showsOwners, teamOf } from "./owners.js";
 
 /** @import * as Api from "../types.d.ts" */

@@ -21,6 +21,7 @@ const MENU = [
   ["config", "Certificates", "certificates", "certificate"],
   ["config", "Config", "config", "group"],
   ["requests", "Requests", "bad"],
+  ["switches", "Switches", "switches"],
   ["cluster", "Cluster", "cluster"],
   ["history", "History", "history"],
   ["explain", "Explain", "explain"],

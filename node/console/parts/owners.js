@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 /** @import * as Api from "../types.d.ts" */
 
 /** No team can have these names, because they have capital letters. */
-const [PLATFORM, CONTROLLER] = ["Platform", "Kubernetes"];
+export const [PLATFORM, CONTROLLER] = ["Platform", "Kubernetes"];
 
 /** True if the user sees the objects of the platform and of teams. */
 export const showsOwners = () => known.teams.size > 0 && !ownTeam();

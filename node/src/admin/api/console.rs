@@ -54,12 +54,12 @@ static FILES: &[(&str, &[u8])] = files! {
     "parts/diff.js" "parts/dom.js"
     "parts/finder.js" "parts/format.js" "parts/forms.js" "parts/frame.js" "parts/limits.js"
     "parts/objects.js" "parts/owners.js" "parts/table.js" "parts/yaml.js"
-    "parts/problems.js" "parts/range.js" "parts/rollouts.js" "parts/sso.js"
+    "parts/problems.js" "parts/range.js" "parts/rollouts.js" "parts/sso.js" "parts/switches.js"
     "parts/editor.js" "parts/inventory.js" "parts/operations.js" "parts/plans.js" "parts/policy.js"
     "pages/cluster.js" "pages/config.js" "pages/consumer.js" "pages/consumers.js" "pages/explain.js"
     "pages/history.js" "pages/login.js" "pages/object.js" "pages/overview.js" "pages/revision.js"
     "pages/node.js" "pages/request.js" "pages/requests.js"
-    "pages/route.js" "pages/routes.js" "pages/upstreams.js"
+    "pages/route.js" "pages/routes.js" "pages/switches.js" "pages/upstreams.js"
 };
 
 const PAGE: &str = "index.html";
@@ -259,7 +259,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 108_000, "{bytes} bytes");
+        assert!(bytes < 113_000, "{bytes} bytes");
     }
 
     #[test]
