@@ -206,7 +206,7 @@ reasons! {
     /// A token and another credential of the request belong to different consumers.
     /// Next: Send credentials of one consumer.
     ConsumerDiffers "consumer_differs" "denied" Client Access,
-    /// The caller lost its access during a long upload.
+    /// The caller lost its access, or was blocked, during a long upload or response.
     /// Next: The client must send the request again, with a valid credential. See
     /// docs/recipes/identity.md#revoke-keys-tokens-and-sessions.
     AccessEnded "access_ended" "denied" Client,
