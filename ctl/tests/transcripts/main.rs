@@ -213,6 +213,11 @@ fn commands_for_a_cluster_change_only_its_members_and_contexts() {
 }
 
 #[test]
+fn a_switch_names_its_clients_and_its_end() {
+    check(include_str!("switches.txt"));
+}
+
+#[test]
 fn files_are_checked_before_their_upload_and_after_their_download() {
     check(include_str!("files.txt"));
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use base::address_set::AddressSet;
 
 use super::*;
+use crate::Config;
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -176,6 +177,16 @@ fn each_owner_has_its_own_limits_of_maintenances_and_pages() {
         assert_eq!(try_start("pay:pay.0"), Ok(()));
         assert_eq!(try_start("pay.more"), Ok(()));
     }
+}
+
+#[test]
+fn a_config_that_is_served_in_place_of_a_newer_one_has_its_switches() {
+    let old = Config::default();
+    let mut newer = old.clone();
+    let change = block(vec![network("10.0.0.1")], None);
+    newer.switches.apply(&change, at(0)).unwrap();
+    assert_eq!(old.with_callers_of(&newer).switches, newer.switches);
+    assert_eq!(old.with_revocations_of(&newer).switches, newer.switches);
 }
 
 #[test]

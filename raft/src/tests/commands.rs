@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use base::address_set::AddressSet;
 use model::{
     Code, Kind, NodeId, Op, Revision,
     cluster::{
@@ -11,6 +12,9 @@ use model::{
     feature::FeatureLevel,
     orders::OrderChange,
     rollout::DefaultGuard,
+    switch::{
+        Cause, MaintenanceScope, MaintenanceSubject, MaintenanceTerms, PAGE_BYTES_MAX, SwitchChange,
+    },
     usage::QuotaUsage,
 };
 use serde_json::json;
@@ -107,6 +111,37 @@ fn drain(address: &str) -> ClusterChange {
         upstream: name("a"),
         address: address.into(),
     }
+}
+
+fn switch(change: SwitchChange) -> ClusterChange {
+    ClusterChange::Switch { change }
+}
+
+fn block(network: &str, duration: Option<Duration>) -> ClusterChange {
+    switch(SwitchChange::Block {
+        networks: vec![network.parse().unwrap()],
+        duration,
+        cause: Cause::default(),
+    })
+}
+
+fn scope(team: Option<&str>, host: &str) -> MaintenanceScope {
+    MaintenanceScope {
+        team: team.map(name),
+        subject: MaintenanceSubject::Host(host.to_owned()),
+    }
+}
+
+fn start_maintenance(team: Option<&str>, host: &str, page: Option<&str>) -> ClusterChange {
+    switch(SwitchChange::StartMaintenance {
+        scope: scope(team, host),
+        terms: MaintenanceTerms {
+            except: AddressSet::parse_valid(&["10.0.0.0/8".to_owned()]),
+            page: page.map(Into::into),
+            ..MaintenanceTerms::default()
+        },
+        cause: Cause::default(),
+    })
 }
 
 fn form() -> ClusterChange {
@@ -232,6 +267,51 @@ fn a_restart_neither_loses_nor_brings_back_a_part_of_the_cluster() {
 }
 
 #[test]
+fn a_restart_neither_loses_nor_brings_back_a_switch_or_a_part_of_a_page() {
+    // The odd start puts a character across the end of a record.
+    let page = format!("a{}", "ü".repeat(PAGE_BYTES_MAX / 2 - 1));
+    let mut machine = Machine::default();
+    for change in [
+        block("10.0.0.1", None),
+        block("10.0.0.1", Some(Duration::ZERO)),
+        block("fd00::/8", None),
+        switch(SwitchChange::DeleteExpiredBlocks),
+        switch(SwitchChange::Unblock {
+            networks: vec!["fd00::/8".parse().unwrap()],
+        }),
+        start_maintenance(None, "a", Some(&page)),
+        start_maintenance(None, "ab", Some(&page)),
+        start_maintenance(None, "a", Some("short")),
+        start_maintenance(None, "a", None),
+        switch(SwitchChange::StopMaintenance {
+            scope: scope(None, "ab"),
+        }),
+    ] {
+        machine.store(&change);
+    }
+}
+
+#[test]
+fn the_maintenances_of_a_team_end_with_the_team() {
+    let mut machine = Machine::default();
+    let start = start_maintenance(Some("pay"), "a", Some("page"));
+    assert_eq!(machine.refusal(start.clone()), Some(Code::NotFound));
+    machine.store(&start_maintenance(None, "a", None));
+    let without_team = machine.state.config.switches.clone();
+
+    machine.change(put(Kind::Team, "pay", &json!({})));
+    machine.store(&start);
+    machine.change(vec![Op::Delete {
+        kind: Kind::Team,
+        name: name("pay"),
+    }]);
+    for _ in 0..2 {
+        assert_eq!(machine.state.config.switches, without_team);
+        machine.restart();
+    }
+}
+
+#[test]
 fn the_tokens_and_logins_of_a_team_end_with_the_team() {
     let mut machine = with_sso();
     for team in ["pay", "web"] {
@@ -260,7 +340,7 @@ fn the_tokens_and_logins_of_a_team_end_with_the_team() {
 }
 
 #[test]
-fn the_id_of_a_token_or_drain_has_at_most_1_kib() {
+fn the_id_of_a_token_or_switch_has_at_most_1_kib() {
     let mut machine = with_sso();
     for (bytes, expected) in [(1_024, None), (1_025, Some(Code::Invalid))] {
         let id = "a".repeat(bytes);
@@ -269,6 +349,7 @@ fn the_id_of_a_token_or_drain_has_at_most_1_kib() {
             put_admin_token(&id, None),
             log_in(&id, None),
             drain(&id),
+            start_maintenance(None, &id, None),
         ] {
             assert_eq!(machine.refusal(change), expected);
         }

@@ -11,5 +11,6 @@ mod gate;
 mod gitops;
 mod plans;
 mod rollouts;
+mod switches;
 mod trials;
 mod undo;

@@ -138,6 +138,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn of_the_switches_only_drains_work_below_level_4() {
+        let drain = ClusterChange::Drain {
+            upstream: Name::new("a").unwrap(),
+            address: "10.0.0.1:80".to_owned(),
+        };
+        assert_eq!(cluster_change_level(&drain).level, 3);
+
+        let change = model::switch::SwitchChange::DeleteExpiredBlocks;
+        let switch = ClusterChange::Switch { change };
+        assert_eq!(cluster_change_level(&switch).level, 4);
+    }
+
+    #[test]
     fn a_webhook_needs_level_4_only_to_ignore_a_new_problem() {
         let marks = Marks::new(&[]);
         for (ignore, level) in [("FewFiles", 3), ("UnsafeTraffic", 4), ("FilesDamaged", 4)] {

@@ -188,6 +188,36 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
             [401, 401, 403, 404, 404],
         ),
         (
+            "GET",
+            "/v1/switches",
+            Value::Null,
+            [401, 401, 200, 200, 200],
+        ),
+        (
+            "POST",
+            "/v1/blocks/add",
+            json!({"networks": ["192.0.2.1"], "for": "1h"}),
+            [401, 401, 403, 200, 200],
+        ),
+        (
+            "POST",
+            "/v1/blocks/delete",
+            json!({"networks": ["192.0.2.1"]}),
+            [401, 401, 403, 200, 200],
+        ),
+        (
+            "POST",
+            "/v1/maintenance/start",
+            json!({"route": "nothing"}),
+            [401, 401, 403, 404, 404],
+        ),
+        (
+            "POST",
+            "/v1/maintenance/stop",
+            json!({"route": "nothing"}),
+            [401, 401, 403, 200, 200],
+        ),
+        (
             "POST",
             "/v1/tokens",
             json!({"role": "admin", "label": "more"}),

@@ -13,6 +13,7 @@ use model::{
     gate::{Intent, Losses},
     policy::NoPolicyTypes,
     rollout::Canaries,
+    switch::{MaintenanceScope, MaintenanceSubject, SwitchChange},
 };
 use openraft::EntryPayload;
 use tokio::{sync::oneshot, time::Instant};
@@ -485,6 +486,14 @@ async fn a_team_changes_only_its_own_objects_canaries_and_token() {
         let progress = Box::new(Canaries::default().progress(&route, &spec));
         ClusterChange::SetCanary { route, progress }
     };
+    let stop_maintenance = |team: Option<&str>| {
+        let scope = MaintenanceScope {
+            team: team.map(name),
+            subject: MaintenanceSubject::Route(name("pay.cards")),
+        };
+        let change = SwitchChange::StopMaintenance { scope };
+        ClusterChange::Switch { change }
+    };
 
     let revision = Revision(1);
     for (change, expected) in [
@@ -497,6 +506,8 @@ async fn a_team_changes_only_its_own_objects_canaries_and_token() {
         (ClusterChange::Unfreeze, DENIED),
         (ClusterChange::Confirm { revision }, DENIED),
         (drain("pay.a"), DENIED),
+        (stop_maintenance(Some("pay")), ADMITTED),
+        (stop_maintenance(None), DENIED),
         (remove(2), DENIED),
     ] {
         leader.assert_alone(request_by(&team, change), expected);

@@ -29,7 +29,7 @@ const TEAM_KINDS: [&str; 10] = [
 ];
 
 /// The platform finds the marker in these responses, so a team would have a chance to.
-const CONTROLS: [&str; 26] = [
+const CONTROLS: [&str; 27] = [
     "/v1/routes",
     "/v1/routes/husk.cards",
     "/v1/keys",
@@ -42,6 +42,7 @@ const CONTROLS: [&str; 26] = [
     "/v1/history",
     "/v1/diff?from=1",
     "/v1/rollouts",
+    "/v1/switches",
     "/v1/health/targets",
     "/v1/usage",
     "/v1/usage?policy=shared",

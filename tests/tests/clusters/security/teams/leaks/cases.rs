@@ -113,6 +113,22 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
                 all.push(post(json!({field: ["http://api.example/"]})).expecting(403));
             }
         }
+        ("GET", "/v1/switches") => all.push(Request::new(path).expecting(200)),
+        ("POST", _) if kind == "maintenance" => {
+            all.push(post(json!({"route": "pay.idle"})).expecting(200));
+
+            // Each of the other owners has its route `idle` in maintenance.
+            let status = if path.ends_with("/start") { 404 } else { 200 };
+            for route in FOREIGN
+                .into_iter()
+                .chain(["hush.idle", "husk.idle", "hush-idle"])
+            {
+                all.push(post(json!({"route": route})).expecting(status));
+            }
+            for host in ["hush.example", "husk.example"] {
+                all.push(post(json!({"host": host})).expecting(status));
+            }
+        }
         ("POST", _) if kind == "rollouts" => {
             // An aborted canary can't be promoted.
             let is_promotion = path.ends_with("/promote");

@@ -260,7 +260,24 @@ impl Site {
             cluster,
         };
         site.send_traffic();
+        site.set_switches();
         site
+    }
+
+    /// Blocks an address, and closes routes without requests. One of them belongs to `pay`.
+    fn set_switches(&self) {
+        let admin = self.cluster.admin(0);
+        let block = json!({"networks": ["192.0.2.1"], "for": "ever"});
+        admin.must("POST", "/v1/blocks/add?message=hush-block", &block);
+        for (route, team) in [
+            ("hush.idle", "&team=hush"),
+            ("hush-idle", ""),
+            ("pay.idle", ""),
+        ] {
+            let target = format!("/v1/maintenance/start?message=hush-message{team}");
+            let request = json!({"route": route, "page": "hush-page"});
+            admin.must("POST", &target, &request);
+        }
     }
 
     /// Sends requests to the routes of all owners, also with each other's keys.
@@ -349,9 +366,15 @@ impl Site {
     /// Returns the objects that `pay` must not change.
     pub(super) fn foreign_state(&self) -> Vec<Value> {
         let mut state = vec![self.read("/v1/config"), self.read("/v1/config?team=hush")];
-        for target in ["/v1/keys", "/v1/secrets", "/v1/schemas"] {
+        for (target, field) in [
+            ("/v1/keys", "items"),
+            ("/v1/secrets", "items"),
+            ("/v1/schemas", "items"),
+            ("/v1/switches", "blocks"),
+            ("/v1/switches", "maintenances"),
+        ] {
             let list = self.read(target);
-            let items = list["items"].as_array().unwrap().iter();
+            let items = list[field].as_array().unwrap().iter();
             state.extend(
                 items
                     .filter(|item| item.to_string().contains(MARKER))
