@@ -89,8 +89,8 @@ impl<'a> Flow<'a> {
         rejection
     }
 
-    /// Runs the policies up to [`LAST_STAGE_IN_MAINTENANCE`], and refuses the request unless one of
-    /// them answers it.
+    /// Runs the policies up to [`LAST_STAGE_IN_MAINTENANCE`], and refuses the request unless a
+    /// policy answers it.
     pub(super) async fn serve_maintenance(
         &mut self,
         maintenance: &Maintenance,

@@ -12,7 +12,7 @@ use model::{
 use super::{CompiledConfig, CompiledRoute};
 
 impl CompiledConfig {
-    /// Compiles the blocks of `config`, if they differ from those of `self.config`.
+    /// Compiles the blocks of `config`, if they have changed.
     pub(super) fn install_blocks(&mut self, config: &Config) {
         let blocks = &config.switches.blocks;
         if *blocks != self.config.switches.blocks {
