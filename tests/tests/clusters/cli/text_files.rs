@@ -40,7 +40,7 @@ const FILES: [(&str, &str); 10] = [
 ];
 
 /// Commands of `gwctl`, each with a file that it reads. Standard input is the file `token`.
-const COMMANDS: [(&str, &str); 13] = [
+const COMMANDS: [(&str, &str); 14] = [
     ("rule-set set own -f rules.conf -f words.data", "rules.conf"),
     ("rule-set set own -f rules.conf -f words.data", "words.data"),
     (
@@ -54,6 +54,7 @@ const COMMANDS: [(&str, &str); 13] = [
     ("route set b --set respond.body=@text.txt", "text.txt"),
     ("address-list set drop drop.txt", "drop.txt"),
     ("secret set text text.txt", "text.txt"),
+    ("maintenance start --route b --page text.txt", "text.txt"),
     ("schema set grpc -f shop.proto", "shop.proto"),
     ("schema set rest -f shop.json", "shop.json"),
     ("import nginx nginx.conf", "nginx.conf"),

@@ -12,6 +12,7 @@
 //! - Routes and upstreams refuse a plain `timeout: 60s`. It would look like the only timeout, while
 //!   the upstream's `timeout.response` still applies.
 //! - `tap --for` is how long the command runs, and no deadline.
+//! - `block add --for` reads as the sentence that an admin says, also with the value `ever`.
 //! - `cluster remove` takes a node out of the cluster and deletes nothing, as in etcd.
 //! - A report names a list that is not its only content: `rows` of traffic, `problems` of `doctor`.
 //! - A time in JSON has its unit in its name: `_s` for traffic and quotas, `_ms` for events.
@@ -142,7 +143,7 @@ fn check_fields(parent: &str, schema: &Value, errors: &mut Vec<String>) -> usize
 /// Returns the rule that a flag breaks. `value` is its placeholder in the help text.
 fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
     let rule = match flag {
-        "--for" if command != "tap" && value != "<HOST_PREFIX>" => {
+        "--for" if !matches!(command, "tap" | "block add") && value != "<HOST_PREFIX>" => {
             "an expiry is --ttl, and a deadline is --within"
         }
         _ if is_duration(flag) && value != "<DURATION>" => "its value must be a <DURATION>",

@@ -293,6 +293,7 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
 
     for command in [
         "audit",
+        "block add 192.0.2.1 --for 1h",
         "cache stats",
         "certificate list",
         "limits reset --policy pay.limit --all",
@@ -341,6 +342,8 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
         "top --once",
         "waf tune",
         "rollout status",
+        "block list",
+        "maintenance list",
         "route explain GET http://api.example/shop",
     ] {
         web.must(command);

@@ -264,7 +264,7 @@ impl Site {
         site
     }
 
-    /// Blocks an address, and closes routes without requests. One of them belongs to `pay`.
+    /// Blocks an address, and closes an idle route of each owner. The platform closes `pay.idle`.
     fn set_switches(&self) {
         let admin = self.cluster.admin(0);
         let block = json!({"networks": ["192.0.2.1"], "for": "ever"});
