@@ -11,6 +11,7 @@ mod inventory;
 mod list;
 mod objects;
 mod packed;
+mod parsed_lists;
 mod records;
 #[cfg(test)]
 mod tests;

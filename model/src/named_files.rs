@@ -1,6 +1,6 @@
 //! Connects the objects of a config with the [files](crate::files) that they name.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use base::{
     address_set::{AddressSet, Builder},
@@ -57,6 +57,28 @@ impl Config {
             return Err(ReadError::NotNetworks);
         }
         Ok(builder.build())
+    }
+
+    /// Like [`Self::read_address_list`], but all copies of a config share the parsed list, and read
+    /// it only once.
+    ///
+    /// # Errors
+    /// There is no such list, or its file is missing, damaged or not valid.
+    pub fn shared_address_list(&self, name: &Name) -> Result<Arc<AddressSet>, ReadError> {
+        let entry = self.address_lists.get(name).ok_or(ReadError::Unknown)?;
+        let digest = entry.spec.digest.ok_or(ReadError::Unknown)?;
+        let holder = self.holder_of(name);
+        // Another copy may have parsed a version that this copy must not read.
+        if !self.contents.has(&holder, digest) || self.contents.is_hidden(&holder, digest) {
+            return self.read_address_list(name).map(Arc::new);
+        }
+        let lists = &self.contents.parsed_lists;
+        lists.get_or_parse((holder, digest), || self.read_address_list(name))
+    }
+
+    /// Frees the [shared lists](Self::shared_address_list) that nothing uses.
+    pub fn release_address_lists(&self) {
+        self.contents.parsed_lists.release();
     }
 
     /// Returns the size and the chunks of an address list's file. Blocks the thread.

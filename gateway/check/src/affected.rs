@@ -11,7 +11,7 @@ use std::{
 };
 
 use gateway_routes::{CompiledConfig, required, route::PolicyKinds};
-use model::{Config, Entry, Kind, Name, Op, PolicyCatalog, Route};
+use model::{AccessList, Config, Entry, Kind, Name, Op, PolicyCatalog, Route, policy::Reference};
 use policy::{
     Catalog,
     host::{Compiler, GroupedPolicy},
@@ -58,9 +58,24 @@ impl<'c> Affected<'c> {
     }
 
     /// Adds the routes that gain or lose a requirement, because the teams differ from `before`.
-    pub(crate) fn with_routes_moved_by_teams(mut self, before: &Config) -> Self {
+    pub(crate) fn with_routes_moved_by_teams(self, before: &Config) -> Self {
         let moved = required::routes_moved_by_teams(before, self.kinds.config);
-        self.routes.extend(moved);
+        self.with_routes(moved)
+    }
+
+    /// Adds the routes whose policies use a changed address list. They can lose a protection, but
+    /// their policies work together as before.
+    pub(crate) fn with_users_of_address_lists(self, ops: &[Op]) -> Self {
+        let PolicyKinds { catalog, config } = self.kinds;
+        let policies = dependent_policies(catalog, config, ops, &[Kind::AddressList]);
+        if policies.is_empty() {
+            return self;
+        }
+        self.with_routes(find_affected_routes(config, &[], &policies))
+    }
+
+    fn with_routes(mut self, more: impl IntoIterator<Item = (&'c Name, &'c Entry<Route>)>) -> Self {
+        self.routes.extend(more);
         self.routes.sort_by_key(|(name, _)| *name);
         self.routes.dedup_by_key(|(name, _)| *name);
         self
@@ -165,6 +180,33 @@ pub(crate) fn dependent_policies<'c>(
         .iter()
         .filter(|(_, entry)| is_dependent(&entry.spec))
         .map(|(name, _)| name)
+        .collect()
+}
+
+/// Returns the references in the deny lists of a policy.
+pub(crate) fn denying_references(catalog: &Catalog, policy: &model::Policy) -> Vec<Reference> {
+    let Some(schema) = catalog.schema(&policy.kind) else {
+        return Vec::new();
+    };
+    let is_deny_list = |path: &str| {
+        let field = path.split(['[', '.']).next().unwrap_or_default();
+        let list = policy.body.get(field);
+        list.is_some_and(|list| schema.access_list(field, list) == Some(AccessList::Deny))
+    };
+    let mut references = catalog.references(policy).unwrap_or_default();
+    references.retain(|used| is_deny_list(&used.field));
+    references
+}
+
+/// Returns the address lists with which a policy denies.
+pub(crate) fn denied_lists(catalog: &Catalog, config: &Config, policy: &Name) -> BTreeSet<Name> {
+    let Some(entry) = config.policies.get(policy) else {
+        return BTreeSet::new();
+    };
+    denying_references(catalog, &entry.spec)
+        .into_iter()
+        .filter(|used| used.kind == Kind::AddressList)
+        .map(|used| used.name)
         .collect()
 }
 

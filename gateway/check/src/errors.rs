@@ -9,6 +9,7 @@ pub(crate) mod needs;
 mod partial_protections;
 mod passed_canary;
 mod pem;
+mod private_ranges;
 mod public_issuers;
 mod shared_keys;
 mod sinks;
@@ -138,6 +139,7 @@ fn find_violations(
             | Kind::Revocation
             | Kind::RotatingKey
             | Kind::Site
+            | Kind::AddressList
             | Kind::FloatingIp
             | Kind::Sso
             | Kind::Team => {}
@@ -178,6 +180,7 @@ fn find_violations(
         bypassed_rules::check(config, &affected, &mut violations);
         partial_protections::check(config, &affected, &mut violations);
         needs::check_rules(config, &affected, &mut violations);
+        private_ranges::check(catalog, [config, after], change, &mut violations);
     }
 
     let mut violations = violations.into_vec();

@@ -3,6 +3,7 @@
 //! write is committed on.
 
 mod denied_groups;
+mod halved_lists;
 mod restarted_quotas;
 
 use std::collections::BTreeSet;
@@ -16,11 +17,15 @@ use model::{
 };
 use policy::Stage;
 
-use crate::protection::{
-    self,
-    gate_rules::GateRules,
-    losses::{self, View},
-    replacements::replaces,
+use self::halved_lists::HalvedLists;
+use crate::{
+    affected::dependent_policies,
+    protection::{
+        self,
+        gate_rules::GateRules,
+        losses::{self, View},
+        replacements::replaces,
+    },
 };
 
 /// The maximum number of losses that a refusal describes. Its flag covers the others too.
@@ -125,7 +130,7 @@ pub(crate) fn only_revokes_access(compiled: &CompiledConfig, before: &Config, op
 }
 
 fn needs_search(installed: &CompiledConfig, write: Write<'_>) -> bool {
-    const KINDS: [Kind; 10] = [
+    const KINDS: [Kind; 11] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
@@ -133,6 +138,7 @@ fn needs_search(installed: &CompiledConfig, write: Write<'_>) -> bool {
         Kind::Policy,
         Kind::Group,
         Kind::Schema,
+        Kind::AddressList,
         Kind::Requirement,
         Kind::Certificate,
         Kind::Team,
@@ -280,8 +286,7 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     if !has_protections {
         return losses;
     }
-    let mut ops = ops.to_vec();
-    ops.retain(|op| op.kind() != Kind::Group && !is_harmless_edit([&old, &new], op));
+    let ops = select_searched_ops([&old, &new], ops);
     let [old, new] = views(versions, &ops, &rules);
     let mut found = protection::compare(&old, &new, &ops).losses;
     if intent.unprotect.contains(UNCHECKED) {
@@ -292,11 +297,16 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
 
     let routes: BTreeSet<&Name> = found.iter().map(|loss| &loss.from).collect();
     let names_routes = routes.len() <= NAMED_ROUTES_MAX;
+    let halved = if found.is_empty() {
+        HalvedLists::new()
+    } else {
+        halved_lists::find(&new.compiled.catalog, write)
+    };
     for loss in &found {
         let names =
             confirming_names(loss, &rules, names_routes).filter(|_| !sender.is_controller());
         losses.push(Loss {
-            violation: describe(loss.clone(), write, &visibility),
+            violation: describe(loss.clone(), write, &visibility, &halved),
             names,
         });
     }
@@ -335,6 +345,24 @@ fn views<'v>(
         .affected
         .with_routes_moved_by_teams(&old.compiled.config);
     [old, new]
+}
+
+/// Returns the operations whose routes need a search.
+fn select_searched_ops([old, new]: [&View<'_>; 2], ops: &[Op]) -> Vec<Op> {
+    let CompiledConfig {
+        catalog, config, ..
+    } = new.compiled;
+    let users_of_lists = dependent_policies(catalog, config, ops, &[Kind::AddressList]);
+    let are_lists_harmless = users_of_lists
+        .into_iter()
+        .all(|policy| replaces(new, policy, old, policy));
+
+    let is_searched = |op: &&Op| match op.kind() {
+        Kind::Group => false,
+        Kind::AddressList => !are_lists_harmless,
+        _ => !is_harmless_edit([old, new], op),
+    };
+    ops.iter().filter(is_searched).cloned().collect()
 }
 
 /// True for the edit of a policy that neither gains nor loses a protection, such as a new number in
@@ -376,7 +404,12 @@ fn confirming_names(
 
 /// Describes a loss with an example request. Its path is the route that loses the protection, or
 /// for a controller the rule that takes the requests.
-fn describe(loss: Unprotected, write: Write<'_>, visibility: &Visibility) -> Violation {
+fn describe(
+    loss: Unprotected,
+    write: Write<'_>,
+    visibility: &Visibility,
+    halved: &HalvedLists<'_>,
+) -> Violation {
     let Some(loss) = losses::visible(loss, visibility) else {
         let message = "requests of another owner would lose a protection".to_owned();
         return Violation::new("routes", message);
@@ -393,7 +426,7 @@ fn describe(loss: Unprotected, write: Write<'_>, visibility: &Visibility) -> Vio
         let request = loss.examples.first().map_or("a request", String::as_str);
         let Unprotected { from, to, .. } = &loss;
         if from == to {
-            let cause = describe_cause(&loss, write);
+            let cause = describe_cause(&loss, write, halved);
             format!("{request} would lose the protection of {protection}{cause}")
         } else {
             format!("{request} would go to route {to}, without {protection} of route {from}")
@@ -410,13 +443,19 @@ fn describe(loss: Unprotected, write: Write<'_>, visibility: &Visibility) -> Vio
 }
 
 /// Says why a route loses a policy, unless the change simply removes the policy from it.
-fn describe_cause(loss: &Unprotected, write: Write<'_>) -> String {
+fn describe_cause(loss: &Unprotected, write: Write<'_>, halved: &HalvedLists<'_>) -> String {
     let [old, new] = [write.before, write.after].map(|config| {
         let route = config.routes.get(&loss.from);
         route.map_or(&[][..], |entry| &entry.spec.policies)
     });
     if loss.kind != LossKind::Policy {
         return String::new();
+    }
+    if let Some(list) = loss.policies.iter().find_map(|policy| halved.get(policy)) {
+        return format!(
+            ", because address list {list} would shrink by half or more. Its download may be cut \
+             off"
+        );
     }
     if loss.policies.iter().all(|policy| new.contains(policy)) {
         return ", which the change may weaken".to_owned();

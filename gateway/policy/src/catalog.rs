@@ -9,13 +9,13 @@
 //!   try` starts a data plane of its own.
 //! - **Counters** that must survive a change of the config are an extension of `PolicyStats`.
 //! - **Log fields** work in sinks, taps and conditions like the proxy's fields. Their names must be
-//!   unique in a catalog.
+//!   unique in a catalog, except for the field of address lists.
 //! - **Reasons** are numbers in counters and traffic records. Built-in types share one list. Other
 //!   types add theirs to a table of the process, before the workers start.
 //! - **References and credentials** are declared on the parsed config, and reach checks and tasks
 //!   as a `PolicyCatalog`. So a missing object is reported only once its policy parses. A change of
-//!   a policy, secret, schema or rule set parses all policies, and compiles only the dependent
-//!   ones.
+//!   a policy, secret, schema, rule set or address list parses all policies, and compiles only the
+//!   dependent ones.
 //! - **A stored policy that the node can't parse** keeps its rotating keys. The node also refuses
 //!   to delete an object whose name occurs as a value in that policy.
 //! - **Routes** of a policy begin with `/.`, so other requests skip them with one comparison.
@@ -52,7 +52,7 @@ use schemars::{Schema, SchemaGenerator};
 use self::spec::parse_spec;
 use crate::{
     BuildContext, BuildResult, Explain, Isolation, PolicyRoute, PolicyType, Review, Shadow, Stage,
-    StartContext, StateMap,
+    StartContext, StateMap, addresses,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -102,7 +102,7 @@ pub struct Registration {
     review: fn(&model::Policy, &mut Review),
     review_secrets: fn(&model::Policy, &Config, Option<&Config>, &mut Review),
     /// Parses both versions, and calls [`PolicyType::is_weakened`]. An invalid one lets nobody in.
-    pub is_weakened: fn(&model::Policy, &model::Policy) -> bool,
+    pub is_weakened: fn(&model::Policy, &model::Policy, [&Config; 2]) -> bool,
     /// Parses the config, and calls [`PolicyType::restricted_groups`].
     pub restricted_groups: fn(&model::Policy) -> Vec<String>,
     /// See [`PolicyType::check_object`].
@@ -150,9 +150,9 @@ impl Registration {
                     T::review_secrets(&spec, config, before, review);
                 }
             },
-            is_weakened: |old, new| {
+            is_weakened: |old, new, configs| {
                 let specs = [old, new].map(|policy| spec::parse::<T>(UNUSED_ERROR_PATH, policy));
-                matches!(specs, [Ok(old), Ok(new)] if T::is_weakened(&old, &new))
+                matches!(specs, [Ok(old), Ok(new)] if T::is_weakened(&old, &new, configs))
             },
             restricted_groups: |policy| {
                 let spec = spec::parse::<T>(UNUSED_ERROR_PATH, policy);
@@ -205,6 +205,9 @@ impl Catalog {
         assert!(has_valid_paths, "paths of {} must begin with /.", T::NAME);
 
         for field in T::LOG_FIELDS {
+            if *field == addresses::LOG_FIELD && self.log_fields.contains(field) {
+                continue;
+            }
             let name = field.name();
             assert!(
                 self.can_add_log_field(name),

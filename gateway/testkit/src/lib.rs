@@ -21,7 +21,7 @@ use gateway_core::{
 use gateway_proxy::CompiledConfig;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use jsonschema::Validator;
-use model::{Config, Kind, Name, Op};
+use model::{Config, Kind, Name, Op, address_list::NETWORKS_FILE};
 use policy::{
     Catalog, CompiledPolicy, Exchange, ResponseFacts, Verdict,
     caller::Caller,
@@ -148,6 +148,14 @@ pub fn site(config: &mut Config, name: &str, mut spec: Value, files: &[(&str, &s
     let files = files.iter().map(|(path, text)| (*path, text.as_bytes()));
     spec["digest"] = json!(config.contents.assume_files(&holder, files).unwrap());
     spec
+}
+
+/// Adds the file of an address list to a config, in memory. Returns the operation that stores
+/// `spec` with its digest. Spaces separate the networks.
+pub fn address_list(config: &mut Config, name: &str, spec: Value, networks: &str) -> Op {
+    let lines = networks.replace(' ', "\n") + "\n";
+    let spec = site(config, name, spec, &[(NETWORKS_FILE, lines.as_str())]);
+    put(Kind::AddressList, name, &spec)
 }
 
 /// Creates a config with these objects, and the route `all` that matches every request.

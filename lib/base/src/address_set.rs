@@ -92,6 +92,30 @@ impl AddressSet {
         }
     }
 
+    /// True if `newer`, a later version of this set, has at most half its size, as after a download
+    /// that was cut off.
+    ///
+    /// The size is the number of spans, so neither one huge network nor the way of writing networks
+    /// decides. A span that partly stays, or is partly new, counts with that share.
+    pub fn is_halved_in(&self, newer: &Self) -> bool {
+        let kept = self.count_spans_within(newer);
+        let added = newer.count_spans() - newer.count_spans_within(self);
+        !self.is_empty() && kept + added <= self.count_spans() / 2.0
+    }
+
+    fn count_spans(&self) -> f64 {
+        (self.ipv4.0.len() + self.ipv6.0.len()) as f64
+    }
+
+    fn count_spans_within(&self, other: &Self) -> f64 {
+        self.ipv4.count_within(&other.ipv4) + self.ipv6.count_within(&other.ipv6)
+    }
+
+    /// Returns the memory that the addresses need.
+    pub fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.ipv4.0) + size_of_val(&*self.ipv6.0)
+    }
+
     /// Returns the fewest networks that have exactly these addresses, sorted, with IPv4 first.
     pub fn networks(&self) -> impl Iterator<Item = Cidr> {
         self.ipv4.networks().chain(self.ipv6.networks())
@@ -209,6 +233,13 @@ impl<N: Number> Span<N> {
         }
     }
 
+    /// Returns the number of addresses in both spans, which must overlap.
+    fn count_shared(self, other: Self) -> f64 {
+        let first: u128 = self.first.max(other.first).into();
+        let last: u128 = self.last.min(other.last).into();
+        (last - first) as f64 + 1.0
+    }
+
     fn networks(self) -> impl Iterator<Item = Cidr> {
         let last: u128 = self.last.into();
         let mut next: Option<u128> = Some(self.first.into());
@@ -250,6 +281,18 @@ impl<N: Number> Spans<N> {
     fn overlaps(&self, other: Span<N>) -> bool {
         let nearest = self.reaching(other.first).first();
         nearest.is_some_and(|span| span.first <= other.last)
+    }
+
+    /// Counts each span with the share of its addresses that `other` has.
+    fn count_within(&self, other: &Self) -> f64 {
+        let mut count = 0.0;
+        for &span in &self.0 {
+            let parts = other.reaching(span.first).iter();
+            let parts = parts.take_while(|part| part.first <= span.last);
+            let shared: f64 = parts.map(|part| span.count_shared(*part)).sum();
+            count += shared / span.count_shared(span);
+        }
+        count
     }
 
     fn without(&self, other: &Self) -> Self {
@@ -311,6 +354,28 @@ mod tests {
         assert!(!has("::/0", "::ffff:10.0.0.1"));
         assert!(!has("0.0.0.0/0", "::1"));
         assert!(has("::/0", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"));
+    }
+
+    #[test]
+    fn a_set_is_halved_by_a_cut_but_not_by_a_refresh() {
+        let four = "1.0.0.0/8 3.0.0.1 3.0.0.3 2001:db8::1";
+        for (old, new, is_halved) in [
+            (four, "1.0.0.0/8 3.0.0.1", true),
+            (four, "1.0.0.0/8 5.0.0.1", true),
+            (four, "", true),
+            // The lines were neighbours, so the set has only one span.
+            ("3.0.0.0/24", "3.0.0.0/26 3.0.0.64/27", true),
+            ("::/0", "::/2", true),
+            ("3.0.0.0/24", "3.0.0.0/25 3.0.0.128", false),
+            ("3.0.0.0/24", "3.0.0.128/25 3.0.1.0/24", false),
+            (four, four, false),
+            (four, "3.0.0.1 3.0.0.3 2001:db8::1", false),
+            (four, "5.0.0.1 5.0.0.3 5.0.0.5", false),
+            (four, "0.0.0.0/6", false),
+            ("", "", false),
+        ] {
+            assert_eq!(set(old).is_halved_in(&set(new)), is_halved, "{old}: {new}");
+        }
     }
 
     /// Tries all pairs of subsets of the last six addresses of each family.

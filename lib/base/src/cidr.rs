@@ -63,46 +63,6 @@ impl Cidr {
         self.bits
     }
 
-    /// Returns the valid ranges among these texts.
-    pub fn parse_valid(texts: &[String]) -> Vec<Self> {
-        texts.iter().filter_map(|text| text.parse().ok()).collect()
-    }
-
-    /// True if each address of these ranges is in one of the `others`.
-    pub fn are_covered(ranges: &[Self], others: &[Self]) -> bool {
-        let mut spans: Vec<_> = others.iter().map(Self::span).collect();
-        spans.sort_unstable();
-        // Adjacent and overlapping spans become one.
-        spans.dedup_by(|(is_ipv6, first, last), (is_kept_ipv6, _, kept_last)| {
-            let is_joined = is_ipv6 == is_kept_ipv6 && *first <= kept_last.saturating_add(1);
-            if is_joined {
-                *kept_last = (*last).max(*kept_last);
-            }
-            is_joined
-        });
-
-        ranges.iter().all(|range| {
-            let (is_ipv6, first, last) = range.span();
-            let count = spans.partition_point(|span| (span.0, span.1) <= (is_ipv6, first));
-            let nearest = spans[..count].last();
-            nearest.is_some_and(|span| span.0 == is_ipv6 && span.2 >= last)
-        })
-    }
-
-    /// Returns whether the range is of IPv6, and its first and last address as numbers.
-    fn span(&self) -> (bool, u128, u128) {
-        let (address, all_bits) = match self.address {
-            IpAddr::V4(address) => (address.to_bits().into(), u32::MAX.into()),
-            IpAddr::V6(address) => (address.to_bits(), u128::MAX),
-        };
-        let host_bits: u128 = u128::checked_shr(all_bits, self.bits.into()).unwrap_or(0);
-        (
-            self.address.is_ipv6(),
-            address & !host_bits,
-            address | host_bits,
-        )
-    }
-
     /// True if the range contains all addresses of `other`.
     pub fn includes(&self, other: &Self) -> bool {
         self.bits <= other.bits && self.contains(other.address)

@@ -25,7 +25,7 @@ pub(super) fn check(
     if check_source(after, name, source, violations).is_none() {
         return;
     }
-    let addresses = match after.read_address_list(name) {
+    let addresses = match after.shared_address_list(name) {
         Ok(addresses) => addresses,
         Err(error) => return violations.add("digest", error.to_string()),
     };

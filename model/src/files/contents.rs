@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Chunk, Digest, File, FileList, Inventory, ListError, PolicyFiles, ReadChunks, ReadError,
     TEXTS_BYTES_MAX, packed,
+    parsed_lists::ParsedLists,
     uploads::{Batch, Upload},
 };
 use crate::{Kind, Name, Owner, Revision};
@@ -91,6 +92,8 @@ pub struct Contents {
     in_memory: OrdMap<(Holder, Digest), Chunk>,
     /// The only chunks of this holder that may be read from the disk.
     owned: Option<Arc<(Holder, BTreeSet<Digest>)>>,
+    /// The address lists in memory, which all copies share.
+    pub(crate) parsed_lists: ParsedLists,
 }
 
 impl PartialEq for Contents {

@@ -10,13 +10,13 @@ mod explain;
 
 use std::{collections::BTreeSet, net::IpAddr, str, sync::Arc};
 
-use base::cidr::Cidr;
 use expression::{EvalError, ParsedExpression, Program, Scope};
 use http::{Method, header};
-use model::{Kind, Name, policy::Reference};
+use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType,
-    Reason, Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, LogField, Policy,
+    PolicyType, Reason, Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
+    addresses::{self, AddressItem, Addresses},
     caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
@@ -70,9 +70,9 @@ struct RuleSpec {
     #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     #[schemars(extend("x-spelling" = "method"))]
     methods: Option<Vec<String>>,
-    /// The client's address matches an address or CIDR range in this list.
+    /// The client's address matches an address, CIDR range or `{list: NAME}` in this list.
     #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
-    addresses: Option<Vec<String>>,
+    addresses: Option<Vec<AddressItem>>,
     /// The caller's token has all of these scopes.
     #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     scopes: Option<Vec<String>>,
@@ -99,7 +99,7 @@ struct Rule {
     groups: Option<BTreeSet<Name>>,
     consumers: Option<BTreeSet<Name>>,
     methods: Option<Vec<Method>>,
-    addresses: Option<Vec<Cidr>>,
+    addresses: Option<Addresses>,
     scopes: Box<[Box<str>]>,
     when: Option<Program>,
     /// The form in which `when` needs the body.
@@ -111,6 +111,7 @@ impl PolicyType for Authorize {
     const EXAMPLE: &'static str = "{allow: [{methods: [GET, HEAD]}, {scopes: [orders.write]}]}";
     const STAGE: Stage = Stage::Authorize;
     const IS_FOR_TEAMS: bool = true;
+    const LOG_FIELDS: &'static [LogField] = &[addresses::LOG_FIELD];
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
@@ -121,10 +122,10 @@ impl PolicyType for Authorize {
 
         let scope = context.scope_with_secrets(body_scope());
         let selects_callers = callers::are_selected(&spec, &scope);
-        let deny = compile_rules(spec.deny, "deny", &scope, &mut violations);
+        let deny = compile_rules(spec.deny, "deny", &scope, context.config, &mut violations);
         let allow = spec
             .allow
-            .map(|rules| compile_rules(rules, "allow", &scope, &mut violations));
+            .map(|rules| compile_rules(rules, "allow", &scope, context.config, &mut violations));
         violations.into_result()?;
 
         let reads_method = deny
@@ -139,8 +140,8 @@ impl PolicyType for Authorize {
         }))
     }
 
-    fn is_weakened(old: &Spec, new: &Spec) -> bool {
-        edits::denies_less(old, new) || edits::admits_everybody_anew(old, new)
+    fn is_weakened(old: &Spec, new: &Spec, configs: [&Config; 2]) -> bool {
+        edits::denies_less(old, new, configs) || edits::admits_everybody_anew(old, new, configs)
     }
 
     fn restricted_groups(spec: &Spec) -> Vec<String> {
@@ -195,6 +196,10 @@ impl PolicyType for Authorize {
                     Kind::Consumer,
                     consumers,
                 ));
+                references.extend(addresses::references(
+                    &format!("{list}[{index}].addresses"),
+                    rule.addresses.as_deref().unwrap_or_default(),
+                ));
             }
         }
         references
@@ -206,11 +211,12 @@ fn compile_rules(
     specs: Vec<RuleSpec>,
     field: &str,
     scope: &Scope,
+    config: Option<&Config>,
     violations: &mut Violations,
 ) -> Box<[Rule]> {
     let mut rules = Vec::with_capacity(specs.len());
     for (index, spec) in specs.into_iter().enumerate() {
-        rules.push(spec.compile(&format!("{field}[{index}]"), scope, violations));
+        rules.push(spec.compile(&format!("{field}[{index}]"), scope, config, violations));
     }
     rules.into()
 }
@@ -263,7 +269,13 @@ impl RuleSpec {
         )
     }
 
-    fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
+    fn compile(
+        self,
+        path: &str,
+        scope: &Scope,
+        config: Option<&Config>,
+        violations: &mut Violations,
+    ) -> Rule {
         if self.is_empty() {
             violations.add(
                 path.to_owned(),
@@ -271,8 +283,8 @@ impl RuleSpec {
             );
         }
 
-        let addresses = self.addresses.map(|texts| {
-            violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>)
+        let addresses = self.addresses.map(|items| {
+            Addresses::compile(&format!("{path}.addresses"), &items, config, violations)
         });
         let methods = self
             .methods
@@ -395,9 +407,9 @@ impl Rule {
         {
             return Some(Mismatch::Consumers);
         }
-        if let Some(ranges) = &self.addresses {
+        if let Some(addresses) = &self.addresses {
             let is_within = match address {
-                Some(client) => ranges.iter().any(|range| range.contains(client)),
+                Some(client) => addresses.contains(client),
                 None => if_undecidable == IfUndecidable::Matches,
             };
             if !is_within {
@@ -441,7 +453,11 @@ impl Policy for Authorize {
             self.find_for_methods(exchange, |method| self.check(exchange, method).err());
         match objection {
             Ok(None) => Ok(Verdict::Pass),
-            Ok(Some(Objection::Denied(denial))) => Err(refuse(exchange, &denial)),
+            Ok(Some(Objection::Denied(denial))) => {
+                let lists = self.refusing_lists(exchange, &denial);
+                addresses::log_lists(exchange, &lists);
+                Err(refuse(exchange, &denial))
+            }
             Err(TooManyMethods) => Err(refuse(exchange, &Denial::TooManyMethods)),
             Ok(Some(Objection::AmbiguousBody(ambiguous))) => Err(ambiguous.refusal()),
             Ok(Some(Objection::UnreadBody(body_use))) => match exchange.load_body(body_use)? {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use http::HeaderValue;
-use model::{Code, Name};
+use model::{Code, Config, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage,
     StreamVerdict, Verdict, Violations,
@@ -90,7 +90,7 @@ impl PolicyType for ClientCertificatePolicy {
     const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
     type Spec = Spec;
 
-    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+    fn is_weakened(old: &Spec, new: &Spec, _: [&Config; 2]) -> bool {
         let Some((old, new)) = old.allow.as_ref().zip(new.allow.as_ref()) else {
             return false;
         };

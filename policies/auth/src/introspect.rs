@@ -18,7 +18,7 @@ use base::{log_limit::LogLimit, percent};
 use expression::Value;
 use http::{HeaderValue, StatusCode};
 use model::{
-    Name,
+    Config, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
@@ -101,7 +101,11 @@ impl PolicyType for IntrospectPolicy {
         shared.review(review);
     }
 
-    fn is_weakened(WithShared(old, _): &Self::Spec, WithShared(new, _): &Self::Spec) -> bool {
+    fn is_weakened(
+        WithShared(old, _): &Self::Spec,
+        WithShared(new, _): &Self::Spec,
+        _: [&Config; 2],
+    ) -> bool {
         old.is_weakened_by(new)
     }
 

@@ -102,7 +102,11 @@ impl PolicyType for JwtPolicy {
     const PATHS: &'static [&'static str] = &["/.well-known/oauth-"];
     type Spec = WithShared<Spec>;
 
-    fn is_weakened(WithShared(old, _): &Self::Spec, WithShared(new, _): &Self::Spec) -> bool {
+    fn is_weakened(
+        WithShared(old, _): &Self::Spec,
+        WithShared(new, _): &Self::Spec,
+        _: [&Config; 2],
+    ) -> bool {
         old.require_audience && !new.require_audience
     }
 

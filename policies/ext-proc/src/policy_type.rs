@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Kind, policy::Reference};
+use model::{Config, Kind, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict,
 };
@@ -28,7 +28,7 @@ impl PolicyType for ExtProc {
         Ok(Arc::new(Self(Arc::new(spec.compile(context)?))))
     }
 
-    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+    fn is_weakened(old: &Spec, new: &Spec, _: [&Config; 2]) -> bool {
         new.skips_more_than(old)
     }
 

@@ -27,7 +27,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use base::clock::Timestamp;
 use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage, Timeframe};
-use model::{Code, Name, usage::period_key};
+use model::{Code, Config, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, CountedFailures, Declaration, Exchange, Isolation, Policy,
     PolicyType, Purpose, Refusal, Review, Stage, StoredCounts,
@@ -203,7 +203,7 @@ impl PolicyType for RateLimit {
     }
 
     /// A ban limits no requests that succeed, and a limit of all requests bans nobody.
-    fn is_weakened(old: &Self::Spec, new: &Self::Spec) -> bool {
+    fn is_weakened(old: &Self::Spec, new: &Self::Spec, _: [&Config; 2]) -> bool {
         old.counts_failures() != new.counts_failures()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
-use model::{Violation, policy::Reference};
+use model::{Config, Violation, policy::Reference};
 use policy::{BuildContext, BuildResult, PolicyType, Review, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -125,7 +125,7 @@ impl PolicyType for Soap {
         transform::compile(transform::Spec { request, response }, Some(head), context)
     }
 
-    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+    fn is_weakened(old: &Spec, new: &Spec, _: [&Config; 2]) -> bool {
         !old.removals().are_kept_by(&new.removals())
     }
 

@@ -16,7 +16,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use expression::COST_ON_HELPER;
 use http::{HeaderValue, Method, StatusCode, header};
-use model::{Code, Name, policy::Reference};
+use model::{Code, Config, Name, policy::Reference};
 use policy::{
     BodyMembers, BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange,
     Policy, PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
@@ -98,7 +98,7 @@ impl PolicyType for Transform {
         compile(spec, None, context)
     }
 
-    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+    fn is_weakened(old: &Spec, new: &Spec, _: [&Config; 2]) -> bool {
         !old.removals().are_kept_by(&new.removals())
     }
 

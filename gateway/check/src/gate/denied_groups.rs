@@ -4,12 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use model::{
-    AccessList, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog, policy::Reference,
-};
+use model::{Config, Consumer, Kind, Name, Op, Policy, policy::Reference};
 use policy::Catalog;
 
 use super::Write;
+use crate::affected::denying_references;
 
 /// Returns the policies in use whose `deny` list loses callers, each with a message.
 pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
@@ -21,16 +20,10 @@ pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
     let mut losses = Vec::new();
     for (name, entry) in &write.after.policies {
         let policy = &entry.spec;
-        let Some(schema) = catalog.schema(&policy.kind).filter(|_| !policy.is_shadow()) else {
+        if policy.is_shadow() {
             continue;
-        };
-        let is_deny_list = |path: &str| {
-            let field = path.split(['[', '.']).next().unwrap_or_default();
-            let list = policy.body.get(field);
-            list.is_some_and(|list| schema.access_list(field, list) == Some(AccessList::Deny))
-        };
-        let mut references = catalog.references(policy).unwrap_or_default();
-        references.retain(|used| is_deny_list(&used.field));
+        }
+        let references = denying_references(catalog, policy);
         let listed = references.iter().find_map(|used| {
             let mut callers = departures.get(&(used.kind, &used.name))?.iter();
             let freed =

@@ -16,8 +16,14 @@ use model::{
 use policy::Stage;
 
 use super::{
-    bypasses, compositions::Successor, conditional_refusals, gate_rules::GateRules,
-    moved_members::Chain, operations, outranked, replacements, site_files, wider_routes,
+    bypasses,
+    compositions::Successor,
+    conditional_refusals,
+    gate_rules::GateRules,
+    moved_members::Chain,
+    operations, outranked,
+    replacements::{self, Replacement},
+    site_files, wider_routes,
 };
 use crate::{
     affected::Affected,
@@ -40,6 +46,8 @@ pub(crate) struct View<'p> {
     pub(crate) mtls: Option<Hosts<'p>>,
     /// A cache of the policies to which a policy delegates.
     pub(crate) members: RefCell<BTreeMap<Name, Vec<Name>>>,
+    /// A cache of which policies their types take for weakened.
+    pub(crate) weakened: RefCell<BTreeMap<Replacement, bool>>,
     /// If set, the searches find only the losses that need a further confirmation.
     pub(crate) rules: Option<&'p GateRules<'p>>,
 }
@@ -72,9 +80,11 @@ impl<'p> View<'p> {
                 PolicyKinds::new(&compiled.catalog, config),
                 ops,
                 Some(compiled),
-            ),
+            )
+            .with_users_of_address_lists(ops),
             mtls: has_mtls(config).then(|| Hosts::new(config)),
             members: RefCell::default(),
+            weakened: RefCell::default(),
             rules: None,
         }
     }

@@ -1,22 +1,24 @@
 //! Decides whether a policy keeps out all callers that another policy keeps out.
 
-use base::cidr::Cidr;
-use model::{AccessList, Kind, Name, ObjectSchema, PolicyCatalog};
-use policy::Stage;
+use base::{address_set::AddressSet, cidr::Cidr};
+use model::{AccessList, Config, Kind, Name, ObjectSchema, Policy, PolicyCatalog};
+use policy::{Catalog, Stage, addresses::list_differs};
 use serde_json::Value;
 
 use super::losses::View;
 
+/// A policy in the place of another one, which is from the same or the other version of the config.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Replacement {
+    new: Name,
+    old: Name,
+    is_same_version: bool,
+}
+
 /// True if a request loses nothing with the policy `new` of `new_view`, instead of `old` of
 /// `old_view`.
 pub(crate) fn replaces(new_view: &View<'_>, new: &Name, old_view: &View<'_>, old: &Name) -> bool {
-    if new == old
-        && new_view
-            .compiled
-            .config
-            .policies
-            .ptr_eq(&old_view.compiled.config.policies)
-    {
+    if new == old && has_same_policies(new_view, old_view) {
         return true;
     }
 
@@ -30,6 +32,13 @@ pub(crate) fn replaces(new_view: &View<'_>, new: &Name, old_view: &View<'_>, old
     replaces_member(new)
         || (is_as_strict(new_view, new, old_view, old)
             && members(new_view, new).iter().all(replaces_member))
+}
+
+/// True if both views share their policies, and the address lists that these use.
+fn has_same_policies(new_view: &View<'_>, old_view: &View<'_>) -> bool {
+    let new = &new_view.compiled.config;
+    let old = &old_view.compiled.config;
+    new.policies.ptr_eq(&old.policies) && new.address_lists.ptr_eq(&old.address_lists)
 }
 
 /// Returns the policies to which a policy leaves the authentication.
@@ -81,8 +90,22 @@ fn is_as_strict(
     if new.kind != old.kind || config.owner(new_name.as_str()) != config.owner(old_name.as_str()) {
         return false;
     }
+
+    // Comparing address lists is slow, and the searches ask again for each request.
+    let is_weakened = || {
+        let replacement = Replacement {
+            new: new_name.clone(),
+            old: old_name.clone(),
+            is_same_version: has_same_policies(new_view, old_view),
+        };
+        let configs = [&old_view.compiled.config, config];
+        let ask = || is_weakened_for_type(&new_view.compiled.catalog, old, new, configs);
+        let mut known = new_view.weakened.borrow_mut();
+        *known.entry(replacement).or_insert_with(ask)
+    };
     if new == old {
-        return true;
+        let old_lists = &old_view.compiled.config.address_lists;
+        return config.address_lists.ptr_eq(old_lists) || !is_weakened();
     }
     let Some(schema) = new_view.compiled.catalog.schema(&new.kind) else {
         return false;
@@ -115,9 +138,23 @@ fn is_as_strict(
     });
     let becomes_optional =
         || is_edit && requires_caller(old_view, old_name) && !requires_caller(new_view, new_name);
-    let kind = new_view.compiled.catalog.get(&new.kind);
-    let is_weakened = || kind.is_some_and(|kind| (kind.is_weakened)(old, new));
     keeps_fields && !new.is_shadow() && !becomes_optional() && !is_weakened()
+}
+
+/// Asks the type of a policy, if the policy or an address list of it differs in the `configs`.
+fn is_weakened_for_type(
+    catalog: &Catalog,
+    old: &Policy,
+    new: &Policy,
+    configs: [&Config; 2],
+) -> bool {
+    let uses_changed_list = || {
+        let mut references = catalog.references(new).into_iter().flatten();
+        references.any(|used| used.kind == Kind::AddressList && list_differs(&used.name, configs))
+    };
+    let kind = catalog.get(&new.kind);
+    (new != old || uses_changed_list())
+        && kind.is_some_and(|kind| (kind.is_weakened)(old, new, configs))
 }
 
 /// True for `allow: all`, which keeps out as few callers as no list.
@@ -145,9 +182,9 @@ fn includes(outer: &Value, inner: &Value) -> bool {
             .iter()
             .all(|(key, inner)| outer.get(key).is_some_and(|outer| includes(outer, inner))),
         (Value::Array(outer), Value::Array(inner)) => {
-            let networks: Vec<Cidr> = outer.iter().filter_map(network).collect();
+            let networks: AddressSet = outer.iter().filter_map(network).collect();
             inner.iter().all(|entry| match network(entry) {
-                Some(entry) => networks.iter().any(|network| network.includes(&entry)),
+                Some(entry) => networks.includes(entry),
                 None => outer.contains(entry),
             })
         }

@@ -1,5 +1,6 @@
 //! What the gate refuses, what it lets pass, and who may confirm a loss.
 
+mod address_lists;
 mod bodies;
 mod growth;
 mod passthrough;

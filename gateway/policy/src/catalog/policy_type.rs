@@ -112,7 +112,10 @@ pub trait PolicyType: 'static {
     /// True if this edit ends a protection: it removes an entry of a deny list, admits everybody,
     /// or shows members that the policy has removed. Such an edit needs `--unprotect`. Shadow mode,
     /// a removed list and an optional credential count for all types.
-    fn is_weakened(_old: &Self::Spec, _new: &Self::Spec) -> bool {
+    ///
+    /// `configs` are the old and the new config. This also runs if only an address list of the
+    /// policy changes.
+    fn is_weakened(_old: &Self::Spec, _new: &Self::Spec, _configs: [&Config; 2]) -> bool {
         false
     }
 
@@ -123,8 +126,8 @@ pub trait PolicyType: 'static {
     }
 
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
-    /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
-    /// recompiled. The catalog adds the secrets that expressions name.
+    /// referenced. If a referenced secret, policy, schema, rule set or address list changes, the
+    /// policy is recompiled. The catalog adds the secrets that expressions name.
     fn references(_spec: &Self::Spec) -> Vec<Reference> {
         Vec::new()
     }

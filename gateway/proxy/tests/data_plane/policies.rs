@@ -1,5 +1,6 @@
 //! The chain of policies, compositions, and the policies that cache, change or inspect messages.
 
+mod address_lists;
 mod ban_oracle;
 mod cache;
 mod closed_objects;

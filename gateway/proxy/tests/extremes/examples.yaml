@@ -149,6 +149,7 @@ examples:
     - {type: signature, format: github, secrets: [a1]}
     - {type: authorize, allow: [{methods: [GET]}], deny: [{methods: [PUT]}]}
     - {type: authorize, deny: [{methods: [PUT]}], shadow: true}
+    - {type: ip, allow: [127.0.0.0/8, {list: a1}], deny: [{list: a1}]}
     - {type: body-limit, max: 1MiB}
     - {type: rate-limit, by: all, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
     - {type: rate-limit, by: all, limit: {requests: 2, per: 1s}}

@@ -138,6 +138,10 @@ impl CompiledConfig {
             next.own_routes = OwnRoutes::compile(&self.catalog, config);
             next.install_private_cookies(config);
         }
+        // The compiled policies hold the lists that they need.
+        if has_changed_policies || !self.config.address_lists.ptr_eq(&config.address_lists) {
+            config.release_address_lists();
+        }
         if has_changed_policies || !self.config.teams.ptr_eq(&config.teams) {
             let policies = next.policies.iter();
             let declarations = policies.map(|(name, policy)| (name, policy.declaration()));
@@ -478,6 +482,7 @@ fn has_same_rules(old: &Config, new: &Config) -> bool {
         && old.policies.ptr_eq(&new.policies)
         && old.groups.ptr_eq(&new.groups)
         && old.secrets.ptr_eq(&new.secrets)
+        && old.address_lists.ptr_eq(&new.address_lists)
 }
 
 /// Returns the upstreams whose drains or leases differ.

@@ -26,7 +26,7 @@ fn passes_looser_check(op: &Op) -> bool {
     let Op::Put { kind, name, doc } = op else {
         return false;
     };
-    if document::is_large(*kind, doc) {
+    if document::is_large(*kind, doc) || names_new_log_field(*kind, doc) {
         return true;
     }
     match kind {
@@ -38,6 +38,28 @@ fn passes_looser_check(op: &Op) -> bool {
         Kind::Policy => serde_json::from_slice::<Value>(doc)
             .is_ok_and(|policy| names_authorization(&policy["in"])),
         Kind::Schema => serde_json::from_slice(doc).is_ok_and(|files| has_lookahead(name, &files)),
+        _ => false,
+    }
+}
+
+/// True if a route or a sink names the log field `address_list`.
+fn names_new_log_field(kind: Kind, doc: &[u8]) -> bool {
+    let pointers: &[&str] = match kind {
+        Kind::Route => &["/access_log"],
+        Kind::Sink => &["/logs/when", "/logs/omit", "/traces/always"],
+        _ => return false,
+    };
+    serde_json::from_slice::<Value>(doc).is_ok_and(|object| {
+        let mut values = pointers.iter().filter_map(|field| object.pointer(field));
+        values.any(names_address_list)
+    })
+}
+
+/// True if an expression, or a list of log fields, has the name `address_list`.
+fn names_address_list(value: &Value) -> bool {
+    match value {
+        Value::Array(fields) => fields.iter().any(names_address_list),
+        Value::String(text) => text.contains("address_list"),
         _ => false,
     }
 }
@@ -239,6 +261,31 @@ mod tests {
                 expected,
                 "{pattern}"
             );
+        }
+    }
+
+    #[test]
+    fn only_address_lists_and_their_log_field_need_level_4() {
+        let marks = Marks::new(&policies_standard::standard().schemas());
+        let sink = |logs: Value| json!({"type": "otlp", "upstream": "u", "logs": logs});
+        for (kind, spec, level) in [
+            (Kind::Policy, json!({"type": "ip", "deny": ["::1"]}), 3),
+            (
+                Kind::Policy,
+                json!({"type": "ip", "deny": [{"list": "a"}]}),
+                4,
+            ),
+            (Kind::Route, json!({"access_log": "status > 400"}), 3),
+            (Kind::Route, json!({"access_log": "address_list == ''"}), 4),
+            (Kind::Sink, sink(json!({"omit": ["client"]})), 3),
+            (Kind::Sink, sink(json!({"omit": ["address_list"]})), 4),
+        ] {
+            let put = Op::Put {
+                kind,
+                name: Name::new("a").unwrap(),
+                doc: document::canonical(&spec),
+            };
+            assert_eq!(config_change_level(&marks, &[put]).level, level, "{spec}");
         }
     }
 

@@ -5,36 +5,44 @@ use std::collections::BTreeSet;
 
 use base::cidr::Cidr;
 use expression::{Comparer, ParsedExpression, Program};
-use model::Name;
-use policy::facts::body_scope;
+use model::{Config, Name};
+use policy::{
+    addresses::{AddressItem, Addresses, list_differs},
+    facts::body_scope,
+};
 
 use super::{RuleSpec, Spec};
 
 /// True if a rule in `deny` is removed or narrowed.
-pub(super) fn denies_less(old: &Spec, new: &Spec) -> bool {
+pub(super) fn denies_less(old: &Spec, new: &Spec, [before, after]: [&Config; 2]) -> bool {
     let comparer = Comparer::default();
-    let new_rules = parse_rules(&new.deny);
+    let new_rules = parse_rules(&new.deny, after);
     let is_kept = |old: &ParsedRule<'_>| {
         let mut candidates = new_rules.iter();
-        candidates.any(|new| old.is_part_of(new, &comparer) && !new.stops_checking_head_as_get(old))
+        candidates.any(|new| {
+            old.is_part_of(new, &comparer, Addresses::keeps) && !new.stops_checking_head_as_get(old)
+        })
     };
-    !changed_alternatives(&old.deny, &new.deny)
+    !changed_alternatives(&old.deny, &new.deny, [before, after])
         .iter()
         .all(is_kept)
 }
 
 /// True if `allow` gains requests for which it does not matter who sends them.
-pub(super) fn admits_everybody_anew(old: &Spec, new: &Spec) -> bool {
+pub(super) fn admits_everybody_anew(old: &Spec, new: &Spec, [before, after]: [&Config; 2]) -> bool {
     let Some((old_specs, new_specs)) = old.allow.as_ref().zip(new.allow.as_ref()) else {
         return false;
     };
     let comparer = Comparer::default();
-    let old_rules = parse_rules(old_specs);
+    let old_rules = parse_rules(old_specs, before);
     let was_allowed = |new: &ParsedRule<'_>| {
         let mut candidates = old_rules.iter();
-        candidates.any(|old| new.is_part_of(old, &comparer) && !new.stops_checking_head_as_get(old))
+        candidates.any(|old| {
+            new.is_part_of(old, &comparer, Addresses::covers)
+                && !new.stops_checking_head_as_get(old)
+        })
     };
-    changed_alternatives(new_specs, old_specs)
+    changed_alternatives(new_specs, old_specs, [after, before])
         .iter()
         .any(|new| new.is_for_everybody() && !was_allowed(new))
 }
@@ -42,27 +50,54 @@ pub(super) fn admits_everybody_anew(old: &Spec, new: &Spec) -> bool {
 /// A rule with its parsed `when`, or with one alternative of that expression.
 struct ParsedRule<'s> {
     spec: &'s RuleSpec,
+    addresses: Option<Addresses>,
     when: ParsedExpression<'s>,
 }
 
 /// Skips rules with a syntax error, because an invalid policy lets no request pass.
-fn parse_rules<'s>(specs: impl IntoIterator<Item = &'s RuleSpec>) -> Vec<ParsedRule<'s>> {
+fn parse_rules<'s>(
+    specs: impl IntoIterator<Item = &'s RuleSpec>,
+    config: &Config,
+) -> Vec<ParsedRule<'s>> {
     let mut rules = Vec::new();
     for spec in specs {
         if let Some(when) = ParsedExpression::new(spec.condition()) {
-            rules.push(ParsedRule { spec, when });
+            let items = spec.addresses.as_deref();
+            let addresses = items.map(|items| Addresses::for_comparison(items, config));
+            rules.push(ParsedRule {
+                spec,
+                addresses,
+                when,
+            });
         }
     }
     rules
 }
 
-/// Returns the alternatives of the rules that are not in `others`.
-fn changed_alternatives<'s>(specs: &'s [RuleSpec], others: &[RuleSpec]) -> Vec<ParsedRule<'s>> {
-    let changed = specs.iter().filter(|spec| !others.contains(spec));
+/// Returns the alternatives of the rules that are not in `others`, or whose address lists differ.
+/// `configs` are the config of `specs`, and that of `others`.
+fn changed_alternatives<'s>(
+    specs: &'s [RuleSpec],
+    others: &[RuleSpec],
+    configs: [&Config; 2],
+) -> Vec<ParsedRule<'s>> {
+    let has_changed_list = |spec: &RuleSpec| {
+        let items = spec.addresses.iter().flatten();
+        let mut lists = items.filter_map(AddressItem::list);
+        lists.any(|name| list_differs(name, configs))
+    };
+    let changed = specs
+        .iter()
+        .filter(|spec| !others.contains(spec) || has_changed_list(spec));
+
     let mut alternatives = Vec::new();
-    for ParsedRule { spec, when } in parse_rules(changed) {
-        for when in when.into_alternatives() {
-            alternatives.push(ParsedRule { spec, when });
+    for rule in parse_rules(changed, configs[0]) {
+        for when in rule.when.into_alternatives() {
+            alternatives.push(ParsedRule {
+                spec: rule.spec,
+                addresses: rule.addresses.clone(),
+                when,
+            });
         }
     }
     alternatives
@@ -77,10 +112,9 @@ impl RuleSpec {
 impl ParsedRule<'_> {
     fn is_for_everybody(&self) -> bool {
         let spec = self.spec;
-        let has_all_addresses = spec.addresses.as_deref().is_none_or(|addresses| {
-            let ranges = Cidr::parse_valid(addresses);
+        let has_all_addresses = self.addresses.as_ref().is_none_or(|addresses| {
             let mut families = Cidr::ALL.into_iter();
-            families.any(|all| Cidr::are_covered(&[all], &ranges))
+            families.any(|all| addresses.includes(all))
         });
         spec.groups.is_none()
             && spec.consumers.is_none()
@@ -89,20 +123,23 @@ impl ParsedRule<'_> {
             && !self.when.requires(&depends_on_sender)
     }
 
-    /// True if `wider` matches all requests of this rule.
-    fn is_part_of(&self, wider: &ParsedRule<'_>, comparer: &Comparer) -> bool {
+    /// True if `wider` matches all requests of this rule. `has_addresses` gets the addresses of
+    /// `wider`, and then those of this rule.
+    fn is_part_of(
+        &self,
+        wider: &ParsedRule<'_>,
+        comparer: &Comparer,
+        has_addresses: fn(&Addresses, &Addresses) -> bool,
+    ) -> bool {
         let is_sublist = |part: &Vec<String>, whole: &Vec<String>| {
             part.iter().all(|entry| whole.contains(entry))
-        };
-        let has_addresses = |part: &Vec<String>, whole: &Vec<String>| {
-            Cidr::are_covered(&Cidr::parse_valid(part), &Cidr::parse_valid(whole))
         };
         let own = self.spec;
         let other = wider.spec;
         implies(&own.groups, &other.groups, BTreeSet::<Name>::is_subset)
             && implies(&own.consumers, &other.consumers, BTreeSet::<Name>::is_subset)
             && implies(&own.methods, &other.methods, is_sublist)
-            && implies(&own.addresses, &other.addresses, has_addresses)
+            && implies(&self.addresses, &wider.addresses, |own, wider| has_addresses(wider, own))
             // A request needs all scopes, so fewer scopes match more requests.
             && implies(&own.scopes, &other.scopes, |own, wider| is_sublist(wider, own))
             && comparer.implies(&self.when, &wider.when)
@@ -158,7 +195,7 @@ mod tests {
     fn is_loss(list: &str, old: Value, new: Value) -> bool {
         let old = serde_json::from_value(json!({list: old})).unwrap();
         let new = serde_json::from_value(json!({list: new})).unwrap();
-        Authorize::is_weakened(&old, &new)
+        Authorize::is_weakened(&old, &new, [&model::Config::default(); 2])
     }
 
     fn is_edit_a_loss(list: &str, old: &str, new: &str) -> bool {

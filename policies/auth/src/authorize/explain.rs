@@ -1,10 +1,10 @@
 //! Explains which rule decided a request.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use expression::EvalError;
 use model::credential;
-use policy::Exchange;
+use policy::{Exchange, addresses::Addresses};
 
 use super::{
     Authorize, Denial, IfUndecidable, Mismatch, Objection, Rule, TooManyMethods, consumer_name,
@@ -15,6 +15,22 @@ use crate::sentence::{list, quoted};
 const RULES_MAX: usize = 10;
 
 impl Authorize {
+    /// Returns the address list by which a rule of `deny` matches, or the lists of the rules of
+    /// `allow` that lack the client's address.
+    pub(super) fn refusing_lists(&self, exchange: &Exchange<'_>, denial: &Denial<'_>) -> Vec<&str> {
+        match denial {
+            Denial::Deny(index, None) => Vec::from_iter(self.deny[*index].list_with(exchange)),
+            Denial::NotAllowed(_) if let Some(client) = exchange.client.allowable() => {
+                let rules = self.allow.iter().flatten();
+                let fields = rules.filter_map(|rule| rule.addresses.as_ref());
+                let lacking = fields.filter(|addresses| !addresses.contains(client));
+                let names: BTreeSet<&str> = lacking.flat_map(Addresses::list_names).collect();
+                names.into_iter().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Explains which rule decides the request, or why none does.
     pub(super) fn explain_decision(&self, exchange: &Exchange<'_>) -> String {
         // With method overrides, a target may act on another method. Find the first refused one.
@@ -36,8 +52,10 @@ impl Authorize {
         if let Err(Objection::Denied(denial)) = self.check(exchange, method)
             && let Denial::Deny(index, undecided) = denial
         {
-            let cause =
-                undecided.map(|field| format!(", because {}", field.describe(exchange, method)));
+            let list = self.deny[index].list_with(exchange);
+            let cause = undecided
+                .map(|field| format!(", because {}", field.describe(exchange, method)))
+                .or_else(|| Some(format!(", because the client is in address list {}", list?)));
             return format!("`deny[{index}]` refuses it{}", cause.unwrap_or_default());
         }
 
@@ -71,11 +89,27 @@ impl Authorize {
 }
 
 impl Rule {
+    /// Returns the address list of the rule that has the client.
+    fn list_with(&self, exchange: &Exchange<'_>) -> Option<&str> {
+        self.addresses.as_ref()?.list_with(&exchange.client)
+    }
+
     /// Explains why the rule does not match a request, or returns `None` if it does.
     fn explain_mismatch(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
         let address = exchange.client.allowable();
         if let Some(mismatch) = self.mismatch(exchange, method, address, IfUndecidable::Differs) {
-            return Some(mismatch.describe(exchange, method));
+            let description = mismatch.describe(exchange, method);
+            let lists = self
+                .addresses
+                .as_ref()
+                .map_or_default(Addresses::list_names);
+            if matches!(mismatch, Mismatch::Addresses) && address.is_some() && !lists.is_empty() {
+                let lists = lists.join(" or ");
+                return Some(format!(
+                    "{description}, which is not in address list {lists}"
+                ));
+            }
+            return Some(description);
         }
 
         let token = exchange

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use base::cidr::Cidr;
+use base::{address_set::AddressSet, cidr::Cidr};
 use gateway_core::message::{matcher::Head, path};
 use gateway_routes::{
     CompiledConfig, CompiledRoute, Matched,
@@ -115,10 +115,10 @@ fn has_allow_list(compiled: &CompiledConfig, policy: &Name) -> bool {
             .into_iter()
             .flatten()
             .filter_map(Value::as_str);
-        let ranges = Vec::from_iter(texts.filter_map(|text| text.parse::<Cidr>().ok()));
+        let ranges = AddressSet::from_iter(texts.filter_map(|text| text.parse::<Cidr>().ok()));
         let mut families = Cidr::ALL.into_iter();
         schema.access_list(field, value) == Some(AccessList::Allow)
-            && !families.any(|all| Cidr::are_covered(&[all], &ranges))
+            && !families.any(|all| ranges.includes(all))
     })
 }
 

@@ -50,6 +50,14 @@ fn deny_addresses(range: &str) -> Object {
     policy("ip", json!({"type": "ip", "deny": [range]}))
 }
 
+/// Returns the address list `drop` with this network, and adds its file to `config`.
+fn drop_list(config: &mut Config, network: &str) -> Object {
+    let lines = format!("{network}\n");
+    let files = [("networks.txt", lines.as_str())];
+    let spec = testkit::site(config, "drop", json!({}), &files);
+    (Kind::AddressList, "drop", spec)
+}
+
 fn any_of(members: &[&str]) -> Object {
     policy("any", json!({"type": "any-of", "policies": members}))
 }
@@ -62,7 +70,12 @@ async fn outlives(policies: &[&str], change: Object) -> bool {
     let [upstream, auth_upstream] = [listener.local_addr().unwrap(), auth.address]
         .map(|address| json!({"targets": [{"address": address.to_string()}]}));
     let red_team = json!({"when": "request.headers['x-team'] == 'red'"});
+    // A change can name this other version of the list.
+    let mut files = Config::default();
+    drop_list(&mut files, "127.0.0.0/8");
     let objects = [
+        drop_list(&mut files, "192.0.2.0/24"),
+        policy("listed", json!({"type": "ip", "deny": [{"list": "drop"}]})),
         (Kind::Upstream, "u", upstream),
         (Kind::Upstream, "auth", auth_upstream),
         (Kind::Group, "gold", json!({})),
@@ -94,7 +107,7 @@ async fn outlives(policies: &[&str], change: Object) -> bool {
         deny_addresses("192.0.2.0/24"),
         route(policies),
     ];
-    let mut config = with(&Config::default(), &objects);
+    let mut config = with(&files, &objects);
     config.cluster_secrets = Some(Secrets::single(PEPPER).into());
     let gateway = start_config(settings(), config);
 
@@ -150,6 +163,10 @@ async fn a_stream_ends_when_a_policy_of_access_refuses_its_first_request() {
         (&["rules"], deny(&json!({"when": "request.query.a == '1'"}))),
         (&["red"], only_blue),
         (&["ip"], deny_addresses("127.0.0.0/8")),
+        (
+            &["listed"],
+            drop_list(&mut Config::default(), "127.0.0.0/8"),
+        ),
         (&["basic"], users("bob:b")),
         (&["basic"], users("ann:new\nbob:b")),
         (&[], route(&["keys"])),

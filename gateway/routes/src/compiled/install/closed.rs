@@ -165,6 +165,7 @@ fn can_be_left_out(kind: Kind) -> bool {
         | Kind::Secret
         | Kind::Schema
         | Kind::RuleSet
+        | Kind::AddressList
         | Kind::Site
         | Kind::Sink
         | Kind::FloatingIp

@@ -44,6 +44,9 @@ pub(super) fn dependent_policies<'a>(
     for diff in old.rule_sets.diff(&new.rule_sets) {
         changed.insert((Kind::RuleSet, diff.name()));
     }
+    for diff in old.address_lists.diff(&new.address_lists) {
+        changed.insert((Kind::AddressList, diff.name()));
+    }
 
     let mut policies = BTreeSet::new();
     for diff in old.rotating_keys.diff(&new.rotating_keys) {

@@ -254,3 +254,53 @@ fn the_same_config_reopens_a_policy_whose_schema_is_repaired() {
     config.contents.add_in_memory(&Holder(None), chunks);
     assert!(closed.install(&config).unwrap().closed_objects().is_empty());
 }
+
+const DENYING: &str = r#"{"type":"ip","deny":[{"list":"drop"}]}"#;
+
+#[test]
+fn all_policies_share_the_list_that_a_check_has_read_until_it_is_replaced() {
+    let with_list = |mut config: Config, networks: &str| {
+        let list = testkit::address_list(&mut config, "drop", serde_json::json!({}), networks);
+        config.with_ops(&[list])
+    };
+    let mut config = with_list(Config::default(), "192.0.2.0/24");
+    let rules = r#"{"type":"authorize","deny":[{"addresses":[{"list":"drop"}]}]}"#;
+    put(&mut config, Kind::Policy, "a", DENYING);
+    put(&mut config, Kind::Policy, "b", rules);
+    let list = Arc::downgrade(&config.shared_address_list(&name("drop")).unwrap());
+
+    let mut compiled = CompiledConfig::empty().install(&config).unwrap();
+    assert_eq!(list.strong_count(), 2);
+
+    let edited = r#"{"type":"ip","deny":["::1",{"list":"drop"}]}"#;
+    put(&mut config, Kind::Policy, "a", edited);
+    compiled = compiled.install(&config).unwrap();
+    assert_eq!(list.strong_count(), 2);
+
+    compiled = compiled
+        .install(&with_list(config, "198.51.100.0/24"))
+        .unwrap();
+    assert_eq!(list.strong_count(), 0);
+    assert!(compiled.closed_objects().is_empty());
+}
+
+#[test]
+fn a_damaged_list_closes_only_its_policies_until_it_is_repaired() {
+    let mut config = Config::default();
+    let (digest, chunks) = add_damaged_version(&mut config, "networks.txt", "192.0.2.0/24\n");
+    let list = format!(r#"{{"digest":"{digest}"}}"#);
+    put(&mut config, Kind::AddressList, "drop", &list);
+    put(&mut config, Kind::Policy, "a", DENYING);
+    put(
+        &mut config,
+        Kind::Policy,
+        "b",
+        r#"{"type":"ip","deny":["::1"]}"#,
+    );
+    let closed = CompiledConfig::empty().install_closing(&config).unwrap();
+    let objects = Vec::from_iter(closed.closed_objects().into_keys());
+    assert_eq!(objects, [(Kind::Policy, name("a"))]);
+
+    config.contents.add_in_memory(&Holder(None), chunks);
+    assert!(closed.install(&config).unwrap().closed_objects().is_empty());
+}

@@ -398,7 +398,7 @@ mod tests {
     ) -> bool {
         let old = serde_json::from_str(&json!({section: old}).to_string()).unwrap();
         let new = serde_json::from_str(&json!({section: new}).to_string()).unwrap();
-        T::is_weakened(&old, &new)
+        T::is_weakened(&old, &new, [&model::Config::default(); 2])
     }
 
     /// Returns a section that removes `ssn`, and has these other fields.
