@@ -2,7 +2,7 @@
 //!
 //! A switch is replicated, but is no object of the config and creates no revision. So no document,
 //! revert or rollback ends it, and neither a freeze nor an open change holds it up. Every config
-//! that a node serves has the newest switches, also one that leaves out a later change.
+//! that a node serves has the newest switches, even if it leaves out a later change.
 //!
 //! A blocked consumer follows the same rules, but is [stored in its consumer](crate::block).
 
@@ -42,7 +42,7 @@ pub struct Switches {
     pub maintenances: Maintenances,
 }
 
-/// Who has set a switch, and why.
+/// The author of a switch, and the reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
     /// The label of the admin token that was used.
@@ -62,7 +62,7 @@ pub enum SwitchChange {
         networks: Vec<Network>,
         /// How long the blocks last from the time of the log entry, or `None` for no end.
         duration: Option<Duration>,
-        /// Who blocks them, and why.
+        /// The author and the reason.
         cause: Cause,
     },
     /// End the blocks of exactly these networks.
@@ -78,7 +78,7 @@ pub enum SwitchChange {
         scope: MaintenanceScope,
         /// Its exceptions and its response.
         terms: MaintenanceTerms,
-        /// Who starts it, and why.
+        /// The author and the reason.
         cause: Cause,
     },
     /// Stop a maintenance, if it exists.

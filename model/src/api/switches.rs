@@ -25,8 +25,8 @@ crate::operations! {
         common = CLUSTER_WRITE;
 
     /// Answer the requests for a host or a route with 503. `message` is the reason.
-    StartMaintenance: POST "/v1/maintenance/start", Operator, MaintenanceRequest => 200 SwitchResult,
-        common = CLUSTER_WRITE, admits_teams = true;
+    StartMaintenance: POST "/v1/maintenance/start", Operator, MaintenanceRequest
+        => 200 SwitchResult, common = CLUSTER_WRITE, admits_teams = true;
 
     /// Serve a host or a route again.
     StopMaintenance: POST "/v1/maintenance/stop", Operator, StopMaintenanceRequest
@@ -101,7 +101,7 @@ impl fmt::Display for BlockDuration {
 /// A request that ends blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnblockRequest {
-    /// Addresses or networks, as they were blocked.
+    /// Addresses or networks, each with a block of its own.
     pub networks: Vec<String>,
 }
 
@@ -162,7 +162,7 @@ pub struct NamedSwitch {
     pub was_on: bool,
 }
 
-/// The switches that are on. A team sees only those that concern its objects, and no blocks.
+/// The switches that are on. A team sees only the switches of its objects, and no blocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwitchList {
     /// The drained targets.

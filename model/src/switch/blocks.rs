@@ -18,7 +18,7 @@ pub const BLOCKS_MAX: usize = 10_000;
 /// The block of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Block {
-    /// Who has blocked the network, and why.
+    /// The author and the reason.
     pub cause: Cause,
     /// When the block was last set.
     pub since: Timestamp,

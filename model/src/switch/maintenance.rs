@@ -159,7 +159,7 @@ pub struct Maintenance {
     pub scope: MaintenanceScope,
     /// Its exceptions and its response.
     pub terms: MaintenanceTerms,
-    /// Who has last set its terms, and why.
+    /// The author of its current terms, and the reason.
     pub cause: Cause,
     /// When it began.
     pub since: Timestamp,
@@ -178,7 +178,7 @@ impl Maintenances {
         self.0.is_empty()
     }
 
-    /// Returns all maintenances, those of the platform first.
+    /// Returns all maintenances. The platform's come first.
     pub fn iter(&self) -> impl Iterator<Item = &Maintenance> {
         let stored = self.0.values().flat_map(|owned| owned.values());
         stored.map(|maintenance| &**maintenance)
@@ -194,8 +194,8 @@ impl Maintenances {
     /// no final dot. `route` is `None` if no route takes the request. `client` is `None` if the
     /// address is unknown, so that no exception applies. This allocates nothing.
     ///
-    /// Of several, the platform's comes before a team's. Then a route's comes before that of the
-    /// most specific host.
+    /// Of several, the platform's comes before a team's. Then a route comes before the most
+    /// specific host.
     pub fn find(
         &self,
         route: Option<&str>,

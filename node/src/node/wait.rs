@@ -234,13 +234,13 @@ pub(crate) async fn until_served(cluster: &ClusterHandle) {
 
 /// The running members that have not confirmed the newest switches.
 pub(crate) struct LateMembers {
-    /// Those whose gossip arrives.
+    /// The members whose gossip arrives.
     pub(crate) lagging: Vec<NodeId>,
-    /// Those that are silent.
+    /// The silent members.
     pub(crate) unreachable: Vec<NodeId>,
 }
 
-/// Waits briefly until all running members use the committed switches. Then goes on until `limit`
+/// Waits briefly until all running members use the committed switches. Then waits up to `limit`
 /// for the members whose gossip arrives, so that a node that is down does not hold up an admin.
 pub(crate) async fn until_switched(cluster: &ClusterHandle, limit: Duration) -> LateMembers {
     let deadline = Instant::now() + limit;

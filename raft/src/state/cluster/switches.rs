@@ -1,4 +1,4 @@
-//! The records of switches. There can be many, so a log entry encodes only those that it changes.
+//! The records of switches. There can be many, so a log entry encodes only its changes.
 //!
 //! A page can be larger than a record. Its parts are records of their own, whose keys sort directly
 //! after the key of their maintenance.

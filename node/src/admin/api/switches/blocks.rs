@@ -116,7 +116,7 @@ fn check_deletion(
 /// A network that no block may overlap.
 struct VitalNetwork {
     network: Network,
-    /// What it is, and what to do instead of blocking it.
+    /// The purpose of the network, and an alternative to the block.
     explanation: String,
 }
 
@@ -171,7 +171,7 @@ async fn resolve_member(name: String, address: &str) -> Vec<VitalNetwork> {
         .collect()
 }
 
-/// Fails if one of `networks` overlaps a vital network.
+/// Fails if a requested network overlaps a vital network.
 fn check_spares(networks: &[Network], vital: &[VitalNetwork]) -> Result<(), String> {
     let to_set = |network: Network| AddressSet::from_iter([network.cidr()]);
     let all_vital: AddressSet = vital.iter().map(|vital| vital.network.cidr()).collect();
