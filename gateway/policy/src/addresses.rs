@@ -28,7 +28,7 @@ const LOGGED_LISTS_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum AddressItem {
-    /// An address or a CIDR range, as it was written.
+    /// The text of an address or a CIDR range.
     Network(String),
     /// All addresses of an address list.
     List {

@@ -141,7 +141,7 @@ fn is_as_strict(
     keeps_fields && !new.is_shadow() && !becomes_optional() && !is_weakened()
 }
 
-/// Asks the type of a policy, if the policy or an address list of it differs in the `configs`.
+/// Asks the policy's type, if the policy or its address lists differ between the `configs`.
 fn is_weakened_for_type(
     catalog: &Catalog,
     old: &Policy,

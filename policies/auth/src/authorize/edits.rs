@@ -75,7 +75,7 @@ fn parse_rules<'s>(
 }
 
 /// Returns the alternatives of the rules that are not in `others`, or whose address lists differ.
-/// `configs` are the config of `specs`, and that of `others`.
+/// The first config has `specs`, and the second config has `others`.
 fn changed_alternatives<'s>(
     specs: &'s [RuleSpec],
     others: &[RuleSpec],
@@ -123,8 +123,8 @@ impl ParsedRule<'_> {
             && !self.when.requires(&depends_on_sender)
     }
 
-    /// True if `wider` matches all requests of this rule. `has_addresses` gets the addresses of
-    /// `wider`, and then those of this rule.
+    /// True if `wider` matches all requests of this rule. The first argument of `has_addresses` is
+    /// from `wider`.
     fn is_part_of(
         &self,
         wider: &ParsedRule<'_>,
