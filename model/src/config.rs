@@ -324,6 +324,25 @@ impl Config {
         limit.is_some_and(|limit| !limit["tokens"].is_null())
     }
 
+    /// True if this policy is a ban: a rate limit with `failures`.
+    pub fn counts_failures(&self, policy: &str) -> bool {
+        let entry = self.policies.get(policy);
+        let failures = entry.and_then(|entry| entry.spec.body.get("failures"));
+        failures.is_some_and(Value::is_array)
+    }
+
+    /// True if this policy is a ban that counts by `address` or by `network`.
+    pub fn bans_addresses(&self, policy: &str) -> bool {
+        let is_address = |part: &Value| *part == "address" || part.get("network").is_some();
+        let entry = self.policies.get(policy);
+        let by = entry.and_then(|entry| entry.spec.body.get("by"));
+        self.counts_failures(policy)
+            && by.is_some_and(|by| match by {
+                Value::Array(parts) => parts.iter().any(is_address),
+                part => is_address(part),
+            })
+    }
+
     /// Returns the effective policies of a route. Use this instead of [`Route::policies`], which
     /// lacks the required policies.
     ///

@@ -340,6 +340,8 @@ impl<'a> Flow<'a> {
         };
         let route = matched.route;
         gateway_routes::test_faults::trigger_while_serving(&route.name);
+        // This comes before the checks of HTTPS, so that their responses are not judged either.
+        let maintenance = self.find_maintenance(&head.headers, Some(route), &target.host);
 
         if route.needs_exchange()
             && let Some(reason) = self.needs_https(&head, matched, &target)
@@ -364,7 +366,7 @@ impl<'a> Flow<'a> {
             received,
             ..Start::default()
         };
-        if let Some(running) = self.find_maintenance(&head.headers, Some(route), &target.host) {
+        if let Some(running) = maintenance {
             return Box::pin(self.serve_maintenance(running, head, matched, &target, start)).await;
         }
         self.serve(head, matched, &target, start).await
@@ -387,8 +389,9 @@ impl<'a> Flow<'a> {
     #[inline]
     fn record_client(&mut self, headers: &HeaderMap) -> ClientAddress {
         let client = client_address(self.services, self.connection, headers);
-        self.ending.record.summary.client = Some(client.nearest());
-        client.with_reported(self.reported_client.clone())
+        let client = client.with_reported(self.reported_client.clone());
+        self.ending.record.summary.set_client(&client);
+        client
     }
 }
 

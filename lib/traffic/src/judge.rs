@@ -12,6 +12,8 @@
 //!   successes falls.
 //! - Each reason declares whose fault it is. A 5xx that any client can cause is a client error, and
 //!   so is an expired gRPC deadline of the client.
+//! - Blocks and maintenances are deliberate, so their requests count as never sent. They are
+//!   neither harm nor a baseline.
 //! - Latency is the time from the end of the request to the response head, so slow clients can't
 //!   raise it. The limit for slow responses is learned from successes, because errors are often
 //!   fast. Each node learns its own limit, so near that limit a first node can look slow while the
@@ -24,6 +26,7 @@ mod history;
 mod measurement;
 mod outcomes;
 mod proportion;
+mod proxies;
 mod regression;
 mod regulars;
 mod responses;

@@ -14,6 +14,10 @@ pub const OTHERS: &str = "(others)";
 pub const TARGET_ERROR: &str = "(target)";
 /// The code for a status of 400 or more that the route itself answers with, by `respond`.
 pub const RESPOND: &str = "(respond)";
+/// The code of a request whose client is blocked.
+pub(crate) const BLOCKED: &str = "address_blocked";
+/// The code of a request that a maintenance has refused.
+pub(crate) const MAINTENANCE: &str = "maintenance";
 
 /// The id of [`NONE`].
 pub(crate) const NONE_ID: u32 = 0;

@@ -99,6 +99,12 @@ pub struct Record {
     pub is_past_deadline: bool,
     /// True if the body of the response has ended with an error.
     pub is_incomplete: bool,
+    /// True if the client is blocked, or a maintenance covers the request. Such a request is not
+    /// judged, even if a redirect or a policy has answered it first.
+    pub is_switched_off: bool,
+    /// A hash of the client that `address` reports, if that is a proxy which the node does not
+    /// trust.
+    pub reported_client: Option<u8>,
 }
 
 impl Record {

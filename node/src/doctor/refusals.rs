@@ -17,11 +17,11 @@ use std::{
 use base::clock::Timestamp;
 use gateway_proxy::{ConnectionCounts, Gateway};
 use model::{
-    Kind, Name,
+    Config, Kind, Name,
     api::{FoundProblem, ProblemKind, ProblemSubject},
 };
 use traffic::{Client, Failure, Responses, SLICE};
-use verdict::percent;
+use verdict::{is_ban, percent};
 
 use super::{CheckContext, Doctor, list_names};
 use crate::node::Node;
@@ -90,11 +90,13 @@ pub(super) fn check_routes(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .filter_map(|name| Name::new(name).ok())
         .collect();
 
+    let config = context.cluster.consensus.past().config;
     let mut by_policy = BTreeMap::<String, Vec<LimitedRoute>>::new();
     for route in routes {
         let Some(series) = traffic.history().series(route.as_str()) else {
             continue;
         };
+        let series = without_working_bans(series, &config, now_s);
         if let Some(limited) = LimitedRoute::find(route, &series, busiest_address, now_s) {
             by_policy
                 .entry(limited.policy.clone())
@@ -107,6 +109,16 @@ pub(super) fn check_routes(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .into_values()
         .filter_map(describe_policy)
         .collect()
+}
+
+/// Removes the refusals of bans, if the route has served any request in the last minute.
+fn without_working_bans(series: Responses, config: &Config, now_s: u64) -> Responses {
+    let from = Timestamp::from_secs(now_s.saturating_sub(WINDOW_S));
+    if series.since(from).serves_any() {
+        series.without_failures(|failure| is_ban(config, failure))
+    } else {
+        series
+    }
 }
 
 /// Reports that `connections_max` refuses most new connections of this node.

@@ -1,12 +1,15 @@
-//! Checks whether routes refuse traffic because it would be unsafe to serve.
+//! Checks whether routes refuse traffic because it would be unsafe to serve, and whether the
+//! clients of an unlisted proxy share a ban.
 //!
 //! The config does not show these faults. The analysis of traffic in `routes` misses them if they
 //! harm few requests, or if the route has never worked on this node.
 
+use std::net::IpAddr;
+
 use base::clock::Timestamp;
 use gateway_proxy::Reason;
 use model::{
-    Name,
+    Config, Name,
     api::{Advice, AdviceSlot, FoundProblem, ProblemKind, ProblemSubject},
 };
 use traffic::History;
@@ -33,15 +36,52 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .collect();
 
     // The history is locked for one route at a time.
+    let config = context.cluster.consensus.past().config;
+    let now = Timestamp::from_millis(context.now_ms);
     let mut refusals = Vec::new();
+    let mut shared_address = None;
     for route in routes {
+        let proxy = traffic.history().unlisted_proxy(route.as_str(), now);
+        if proxy.is_some() && has_ban(&config, &route) {
+            shared_address = proxy;
+            refusals.push((Reason::ProxyUnlisted, route.clone()));
+        }
         let reasons = find_reasons(&traffic.history(), &route, from);
         refusals.extend(reasons.into_iter().map(|reason| (reason, route.clone())));
     }
     REASONS
         .into_iter()
-        .filter_map(|reason| describe(reason, &refusals))
+        .filter_map(|reason| {
+            let problem = describe(reason, &refusals)?;
+            Some(match shared_address {
+                Some(proxy) if reason == Reason::ProxyUnlisted => add_shared_ban(problem, proxy),
+                _ => problem,
+            })
+        })
         .collect()
+}
+
+/// True if the route has a ban of addresses that is not in shadow mode.
+fn has_ban(config: &Config, name: &Name) -> bool {
+    let Some(route) = config.routes.get(name) else {
+        return false;
+    };
+    let policies = config.policies_of(name, &route.spec).names();
+    policies.into_iter().any(|policy| {
+        let entry = config.policies.get(policy);
+        config.bans_addresses(policy.as_str()) && entry.is_some_and(|entry| !entry.spec.is_shadow())
+    })
+}
+
+/// Turns the problem of an unlisted proxy into that of a ban which all its clients share.
+fn add_shared_ban(problem: FoundProblem, proxy: IpAddr) -> FoundProblem {
+    FoundProblem {
+        what: format!(
+            "{proxy} reports many clients, but is not in trusted_proxies, so they share one ban"
+        ),
+        clients: "the failures of one client can get all of them banned".to_owned(),
+        ..problem.critical()
+    }
 }
 
 /// Returns those of the [`REASONS`] that a route has given since this time.
@@ -67,6 +107,7 @@ fn describe(reason: Reason, refusals: &[(Reason, Name)]) -> Option<FoundProblem>
         .map(|(_, route)| route.clone())
         .collect();
     routes.sort_unstable();
+    routes.dedup();
     let example = routes.first()?;
 
     let names: Vec<String> = routes.iter().map(ToString::to_string).collect();
@@ -146,5 +187,29 @@ mod tests {
         );
         assert!(problem.next.contains("trusted_proxies"), "{problem:?}");
         assert_eq!(describe(reason, &[]), None);
+    }
+
+    #[test]
+    fn only_an_enforced_ban_of_addresses_is_shared_behind_a_proxy() {
+        for (fields, expected) in [
+            ("by: address, failures: [401]", true),
+            ("by: [route, {network: {v4: 24}}], failures: [401]", true),
+            ("by: address, failures: [401], shadow: true", false),
+            ("by: consumer, failures: [401]", false),
+            ("by: address", false),
+        ] {
+            let text = format!(
+                "version: 1
+policies:
+  ban: {{type: rate-limit, {fields}}}
+routes:
+  shop: {{policies: [ban], respond: {{status: 200}}}}"
+            );
+            let mut config = Config::default();
+            let document = model::document::Document::read(&text).unwrap();
+            config.apply(&document.change(&config));
+            let route = Name::new("shop").unwrap();
+            assert_eq!(has_ban(&config, &route), expected, "{fields}");
+        }
     }
 }

@@ -18,7 +18,7 @@ use model::{
 use serde_json::Value;
 use traffic::{Failure, Harm, NONE, Responses, Symptom};
 
-use crate::{Moves, moves::counted_name};
+use crate::{Moves, is_ban, moves::counted_name};
 
 /// The fields of a route that select its requests, as JSON pointers.
 const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
@@ -172,14 +172,17 @@ impl Change {
                 .preexisting(Kind::Consumer)
                 .chain(self.preexisting(Kind::Group))
                 .any(is_relevant);
-            let revokes = failure
-                .reason
-                .as_deref()
-                .is_some_and(|reason| self.revocation_reasons.contains(reason));
+            // A ban hides the failures that have led to it, so any cause of failures counts.
+            let hides_failures = harm.consumer.is_none() && is_ban(config, failure);
+            let revokes = self
+                .revocation_reasons
+                .iter()
+                .any(|reason| hides_failures || failure.reason.as_deref() == Some(*reason));
             let refuses_callers = (changes_caller || revokes)
                 && harm.symptom == Symptom::ClientErrors
                 && self.visibility.includes(route);
-            return changes_decision || changes_requests || refuses_callers;
+            let causes_ban = hides_failures && self.has_changed_any(&dependencies);
+            return changes_decision || changes_requests || refuses_callers || causes_ban;
         }
 
         // Only a change of the destination can make targets unreachable.
@@ -711,6 +714,43 @@ routes:
                 expected,
                 "{name}: {new}"
             );
+        }
+    }
+
+    #[test]
+    fn a_change_that_makes_requests_fail_is_blamed_for_their_bans() {
+        let text = "version: 1
+policies:
+  ban: {type: rate-limit, by: address, failures: [key_unknown, 404]}
+  limit: {type: rate-limit, by: address}
+routes:
+  shop: {policies: [ban, limit], respond: {status: 200}}";
+        let mut config = Config::default();
+        config.apply(&document::Document::read(text).unwrap().change(&config));
+
+        for (kind, name) in [(Kind::Key, "deleted"), (Kind::Route, "shop")] {
+            let versions = Versions {
+                old: Some(json!({})),
+                new: Some(json!({"request": {}})),
+            };
+            let change = Change {
+                revision: config.revision,
+                author: String::new(),
+                message: String::new(),
+                can_revert: true,
+                moves: Moves::default(),
+                visibility: Visibility::ALL,
+                objects: [((kind, Name::new(name).unwrap()), versions)].into(),
+                revocation_reasons: BTreeSet::from_iter(
+                    (kind == Kind::Key).then_some("key_unknown"),
+                ),
+            };
+            for (policy, expected) in [("ban", true), ("limit", false)] {
+                let mut harm = harm(429, Some(policy), Some(Fault::Client));
+                harm.failure.reason = Some("rate_limited".into());
+                let is_blamed = change.can_cause(&config, &NoPolicyTypes, "shop", &harm);
+                assert_eq!(is_blamed, expected, "{name}, {policy}");
+            }
         }
     }
 }

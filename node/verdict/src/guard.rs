@@ -8,14 +8,14 @@
 //! later by editing their upstream, or by sending them more requests. Threads that wait for a core
 //! explain slow responses.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use base::clock::Timestamp;
 use model::{Config, Name, PolicyCatalog, rollout::REQUESTS_MIN};
 use traffic::{Doubt, Harm, Measurement, NONE, Responses, Symptom};
 
 use crate::{
-    Change,
+    Change, is_ban,
     moves::counted_name,
     rows::{Row, Rows},
     wording::{describe_harm, explain, other_cause},
@@ -93,7 +93,8 @@ impl Judge<'_> {
 
         let mut harms = Vec::new();
         for (index, (row, measurement)) in rows {
-            let measurement = &measurement
+            let measurement = &self
+                .without_banned_address(row, measurement, rows)
                 .without_lockouts(|name| locked_out.contains(name))
                 .without_busy_machines();
             let control = control
@@ -152,8 +153,11 @@ impl Judge<'_> {
         let rise = rows.values().find_map(|(row, measurement)| {
             let harm = measurement.find_rise()?;
             let rest = measurement.without_lockouts(|name| locked_out.contains(name));
+            let unbanned = self.without_banned_address(row, measurement, rows);
             let cause = if rest.find_rise().is_none() {
                 INTENDED
+            } else if unbanned.find_rise().is_none() {
+                "one address is banned"
             } else if rest.without_busy_machines().find_rise().is_none() {
                 "the machine of a node was busy"
             } else {
@@ -172,6 +176,33 @@ impl Judge<'_> {
             (None, None) => Conclusion::Undecided(
                 "none of its routes had 100 requests both before and after the change".to_owned(),
             ),
+        }
+    }
+
+    /// Returns the measurement of a row without the only banned address, if other clients are
+    /// served. If the change has touched the ban, the clients of all `rows` count.
+    fn without_banned_address<'m>(
+        &self,
+        row: &Row,
+        measurement: &'m Measurement,
+        rows: &Rows,
+    ) -> Cow<'m, Measurement> {
+        let after = &measurement.after;
+        let found = after.find_only_victim(|failure| is_ban(self.config, failure));
+        let Some((banned, failure)) = found else {
+            return Cow::Borrowed(measurement);
+        };
+
+        let serves_others = |part: &Measurement| part.after.without(&banned).serves_any();
+        let is_touched = self.any_route(row, |change, route| {
+            change.touches_refusal(self.config, self.catalog, route, failure)
+        });
+        if serves_others(measurement)
+            || (is_touched && rows.values().any(|(_, other)| serves_others(other)))
+        {
+            Cow::Owned(measurement.without(&banned))
+        } else {
+            Cow::Borrowed(measurement)
         }
     }
 

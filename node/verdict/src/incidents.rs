@@ -58,7 +58,7 @@ use traffic::{History, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
 
 use self::{causes::Case, changes::RecentChange};
 pub use self::{changes::Analyses, group::RouteGroup, incident::Incident};
-use crate::{Change, Moves, has_enough_slices};
+use crate::{Change, Moves, bans::without_banned_address, has_enough_slices};
 
 /// The maximum number of routes that are judged at once, and of incidents.
 pub const ROUTES_MAX: usize = 300;
@@ -276,7 +276,8 @@ impl Incidents {
     /// Opens an incident if the route has a new regression that is not intended.
     fn judge_route(&mut self, route: &str, case: &Case<'_, impl Observer>) {
         let group = RouteGroup::without_receivers(vec![route.to_owned()]);
-        let series = group.add_up(case.nodes.values());
+        let config = case.observer.config();
+        let series = without_banned_address(config, group.add_up(case.nodes.values()));
         let Some(regression) = self.find_regression(&group, &series, case.now_s) else {
             return;
         };
@@ -289,7 +290,6 @@ impl Incidents {
                 .filter(|change| !self.is_revert(change.revision))
         };
 
-        let config = case.observer.config();
         let harm = &regression.harm;
         let spec = config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {

@@ -11,6 +11,7 @@
 //!
 //! This crate has no clock and does no IO, so its tests run thousands of guards in simulated time.
 
+mod bans;
 mod blame;
 mod guard;
 mod incidents;
@@ -21,6 +22,7 @@ mod way_back;
 mod wording;
 
 pub use self::{
+    bans::is_ban,
     blame::Change,
     guard::{Judge, Meaning, RowHarm, without_single_client_harm},
     incidents::{

@@ -179,6 +179,9 @@ impl Traffic {
                     outcome.reason,
                     Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)
                 ),
+                is_switched_off: summary.is_in_maintenance
+                    || matches!(outcome.reason, Some(Reason::AddressBlocked)),
+                reported_client: summary.reported_client,
             };
             recorder.record(summary.route_label.epoch, record);
         });

@@ -204,7 +204,8 @@ impl Ending {
 
         // A call can outlast its config, so the route is found again by its name.
         let compiled = self.services.compiled_config();
-        if let Some(name) = self.record.summary.route()
+        if !self.record.summary.is_in_maintenance
+            && let Some(name) = self.record.summary.route()
             && let Some(route) = compiled.routes.get(name)
         {
             let worker = self.services.client.number;

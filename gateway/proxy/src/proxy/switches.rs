@@ -70,7 +70,11 @@ impl<'a> Flow<'a> {
             return None;
         }
         let client = self.record_client(headers);
-        compiled.find_maintenance(route, host, &client)
+        let maintenance = compiled.find_maintenance(route, host, &client)?;
+        self.ending.record.summary.is_in_maintenance = true;
+        // The metrics of the route leave the request out, or it would use up the error budget.
+        self.counted.counts = None;
+        Some(maintenance)
     }
 
     /// Replaces the 404 of a request without a route, if its host is in maintenance.

@@ -13,6 +13,7 @@ use base::clock::{self, Timestamp};
 
 use super::{
     Failure, Measurement, Responses, SLICE_S, Symptom,
+    proxies::UnlistedProxies,
     regression::{is_suspect, is_suspect_from},
     regulars::{Regulars, route_set},
     responses::{CONSUMERS_MAX, Key, slice_start_s, whole_seconds},
@@ -107,6 +108,7 @@ struct RouteHistory {
     /// Slices that begin before this time still have responses of a change that was undone.
     undone_s: u64,
     latency: UsualLatency,
+    proxies: UnlistedProxies,
 }
 
 /// Learns from which duration a success is slow.
@@ -185,6 +187,9 @@ impl History {
         let Some(batch) = batch else { return };
         let is_busy = now_s <= self.busy_until_s;
         for record in batch.requests() {
+            if record.is_switched_off {
+                continue;
+            }
             let Some(name) = batch.names.routes.get(record.route) else {
                 continue;
             };
@@ -203,6 +208,9 @@ impl History {
                     .map_or(&self.regulars, |before| &before.regulars);
                 key.is_regular = regulars.routes_of(address) != 0;
                 self.regulars.count(address, name, key.symptom);
+                if let Some(client) = record.reported_client {
+                    route.proxies.add(address, client, now);
+                }
             }
             self.revision = self.revision.max(record.revision);
             *route.open.entry(key).or_default() += 1;
@@ -303,6 +311,13 @@ impl History {
         let mut series = self.routes.get(route)?.series.clone();
         series.keep_consumers(&series.notable_consumers());
         Some(series)
+    }
+
+    /// Returns an untrusted peer of a route that has reported many clients, also in the last
+    /// minutes.
+    #[must_use]
+    pub fn unlisted_proxy(&self, route: &str, now: Timestamp) -> Option<IpAddr> {
+        self.routes.get(route)?.proxies.find(now)
     }
 
     /// Keeps the slices of an incident out of the route's baseline. Replaces the earlier time.

@@ -17,7 +17,7 @@ use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Doubt, Failure, Harm, Responses, Symptom,
+    Client, Doubt, Failure, Harm, Responses, Symptom,
     compare::{
         BASELINE_REQUESTS_MIN, Baseline, UNKNOWN_ADDRESS, Z_SCORE_OF_TOTALS, compare,
         compare_shares, sort,
@@ -297,6 +297,17 @@ impl Measurement {
         self.before.excuse_busy_machines();
         self.after.excuse_busy_machines();
         self
+    }
+
+    /// Returns the measurement of the requests of all other clients.
+    #[must_use]
+    pub fn without(&self, client: &Client) -> Self {
+        Self {
+            before: self.before.without(client),
+            after: self.after.without(client),
+            from_s: self.from_s,
+            visits: self.visits.clone(),
+        }
     }
 
     /// Returns the measurement without the refusals of the consumers for which `is_locked_out` is

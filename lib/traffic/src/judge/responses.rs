@@ -107,6 +107,13 @@ impl Failure {
         self.policy.is_some() && self.status == Some(429)
     }
 
+    /// Returns the name of the rate limit or quota that has refused the request, with any status.
+    #[must_use]
+    pub fn rate_limit(&self) -> Option<&str> {
+        let is_limited = self.reason.as_deref() == Some("rate_limited");
+        self.policy.as_deref().filter(|_| is_limited)
+    }
+
     /// True if a policy has answered with a 4xx.
     pub(super) fn is_refusal_by_policy(&self) -> bool {
         self.policy.is_some() && matches!(self.status, Some(400..500))
@@ -311,6 +318,42 @@ impl Responses {
     #[must_use]
     pub fn without(&self, client: &Client) -> Self {
         self.select(|key| !key.is_from(client))
+    }
+
+    /// Returns the responses without the failures for which `is_removed` is true.
+    #[must_use]
+    pub fn without_failures(&self, is_removed: impl Fn(&Failure) -> bool) -> Self {
+        self.select(|key| !key.failure.as_deref().is_some_and(&is_removed))
+    }
+
+    /// True if a request has succeeded, or a target has redirected it, as after a login.
+    #[must_use]
+    pub fn serves_any(&self) -> bool {
+        self.rows.iter().any(|(key, _)| match key.symptom {
+            None | Some(Symptom::Slow) => true,
+            Some(Symptom::Redirects) => {
+                let failure = key.failure.as_deref();
+                failure.is_some_and(|failure| failure.upstream.is_some())
+            }
+            Some(Symptom::Errors | Symptom::ClientErrors) => false,
+        })
+    }
+
+    /// Returns the address that has had a wanted failure, with that failure. Returns `None` if no
+    /// address or several have.
+    #[must_use]
+    pub fn find_only_victim(
+        &self,
+        is_wanted: impl Fn(&Failure) -> bool,
+    ) -> Option<(Client, &Failure)> {
+        let mut victims = self
+            .rows
+            .iter()
+            .filter_map(|(key, _)| key.address.zip(key.failure.as_deref()))
+            .filter(|(_, failure)| is_wanted(failure));
+        let (address, failure) = victims.next()?;
+        let is_only = victims.all(|(other, _)| other == address);
+        is_only.then_some((Client::Address(address), failure))
     }
 
     /// True if most requests get an error. One address can't cause that, unless it is the only one.

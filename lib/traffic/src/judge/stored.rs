@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Counts, NONE, RequestStats, Tally,
-    names::{NONE_ID, OTHERS_ID},
+    names::{BLOCKED, MAINTENANCE, NONE_ID, OTHERS_ID},
 };
 
 /// Returns the responses of each route in `counts`, which cover this many `seconds`. The latencies
@@ -38,6 +38,11 @@ pub(super) fn responses<'c>(
             continue;
         };
         let slow_from = usual.and_then(|usual| slow_bucket(&usual.route(name)?.durations));
+        // Switches come before authentication, so their refusals have no consumer.
+        let excluded = match *consumer {
+            NONE_ID => count_codes(counts, stats, &[BLOCKED, MAINTENANCE]),
+            _ => 0,
+        };
         let consumer = match *consumer {
             NONE_ID | OTHERS_ID => None,
             id => counts.consumers.list.get(id),
@@ -48,7 +53,8 @@ pub(super) fn responses<'c>(
             seconds,
         });
         let tally = &caller.tally;
-        let refused = tally.refused.min(tally.client_errors);
+        let client_errors = tally.client_errors.saturating_sub(excluded);
+        let refused = tally.refused.saturating_sub(excluded).min(client_errors);
         let mut add_row = |symptom, failure: Option<&Arc<Failure>>, count: u64| {
             let key = Key {
                 address: Some(UNKNOWN_ADDRESS),
@@ -67,18 +73,40 @@ pub(super) fn responses<'c>(
         add_row(
             Some(Symptom::ClientErrors),
             Some(&rejection),
-            tally.client_errors - refused,
+            client_errors - refused,
         );
         for (symptom, count) in estimate_outcomes(tally, stats, slow_from) {
             add_row(symptom, None, count);
         }
     }
 
-    for responses in by_route.values_mut() {
+    by_route.retain(|route, responses| {
+        // Filters and redirects to HTTPS still answer during a maintenance.
+        if is_mostly_in_maintenance(counts, route, responses) {
+            *responses = responses.select(|key| !key.symptom.is_some_and(Symptom::can_be_added));
+        }
         // All rows have the same placeholder address.
         responses.keep_busiest(1, CONSUMERS_MAX);
-    }
+        !responses.rows.is_empty()
+    });
     by_route
+}
+
+/// Returns the number of a route's requests that the gateway has refused with one of these codes.
+fn count_codes(counts: &Counts, route: &RequestStats, codes: &[&str]) -> u64 {
+    route
+        .codes
+        .iter()
+        .filter(|(id, _)| codes.contains(&counts.codes.name(*id)))
+        .fold(0, |sum, (_, count)| sum.saturating_add(count))
+}
+
+/// True if a maintenance has refused more of a route's requests than the route has served.
+/// Redirects don't count as served.
+fn is_mostly_in_maintenance(counts: &Counts, route: &str, responses: &Responses) -> bool {
+    counts.route(route).is_some_and(|stats| {
+        count_codes(counts, stats, &[MAINTENANCE]) > responses.sum().successes()
+    })
 }
 
 /// Returns the number of a consumer's responses with each outcome except client errors. Only the

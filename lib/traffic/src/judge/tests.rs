@@ -1,5 +1,6 @@
 mod rollout;
 mod simulation;
+mod switches;
 
 use std::{net::IpAddr, time::Duration};
 
@@ -26,6 +27,7 @@ struct Load {
     side: Variant,
     is_preflight: bool,
     revision: u64,
+    is_switched_off: bool,
 }
 
 /// The gateway itself makes the statuses 401, 403, 429 and 508, and 502 for a refused connection.
@@ -39,6 +41,7 @@ const fn load(count: u32, status: u16) -> Load {
         side: Variant::None,
         is_preflight: false,
         revision: 0,
+        is_switched_off: false,
     }
 }
 
@@ -69,6 +72,7 @@ impl Load {
             side,
             is_preflight,
             revision,
+            is_switched_off,
             ..
         } = self;
         let duration_us = self.ms * 1_000;
@@ -82,6 +86,7 @@ impl Load {
             side,
             is_preflight,
             revision,
+            is_switched_off,
             duration: Duration::from_micros(duration_us),
             address,
             ..Record::default()

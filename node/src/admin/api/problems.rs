@@ -7,6 +7,7 @@ use model::{
     api::{AcceptTraffic, ListProblems, ProblemReport, SinkTestResult, TestSink},
 };
 
+use super::switches::note_maintenances;
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     doctor,
@@ -18,7 +19,11 @@ endpoints!(list, accept, test_sink);
 
 async fn list(node: Arc<Node>, call: Call<ListProblems>) -> Answer<ProblemReport> {
     let cluster = &*node.cluster()?;
-    reply::json(&doctor::report(&node, cluster, &call.caller.visibility).await)
+    let visibility = &call.caller.visibility;
+    let mut report = doctor::report(&node, cluster, visibility).await;
+    let config = cluster.consensus.past().config;
+    report.notes.extend(note_maintenances(&config, visibility));
+    reply::json(&report)
 }
 
 /// Accepts the present traffic of a route as its new baseline, which closes its open problem.

@@ -17,6 +17,7 @@ use model::{
     switch::{Cause, Network, REASON_BYTES_MAX, SwitchChange},
 };
 
+pub(super) use self::maintenance::note_maintenances;
 use self::{
     blocks::{add_blocks, delete_blocks},
     maintenance::{start_maintenance, stop_maintenance},

@@ -197,3 +197,26 @@ fn refused_connections_are_a_problem_after_a_minute_and_until_they_end() {
     assert_eq!(reported_s, expected_s);
     assert_eq!(clients.connections.len(), 30);
 }
+
+#[test]
+fn a_ban_is_a_problem_only_if_the_route_serves_nobody() {
+    for (failures, admitted, is_reported) in [
+        (serde_json::json!([401]), 1, false),
+        (serde_json::json!([401]), 0, true),
+        (serde_json::Value::Null, 1, true),
+    ] {
+        let policy = serde_json::json!({"type": "rate-limit", "failures": failures});
+        let config = Config::default().with_ops(&[model::Op::Put {
+            kind: Kind::Policy,
+            name: Name::new("limit").unwrap(),
+            doc: model::document::canonical(&policy),
+        }]);
+        let load = Load {
+            admitted,
+            ..Load::default()
+        };
+        let series = without_working_bans(load.series(), &config, NOW_S);
+        let found = LimitedRoute::find(Name::new("shop").unwrap(), &series, None, NOW_S);
+        assert_eq!(found.is_some(), is_reported, "{policy}, {admitted}");
+    }
+}

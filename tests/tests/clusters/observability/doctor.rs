@@ -320,3 +320,53 @@ fn a_refusal_behind_an_unlisted_proxy_names_the_setting() {
     let next = report["problems"][0]["next"].as_str().unwrap();
     assert!(next.contains("trusted_proxies"), "{next}");
 }
+
+#[test]
+fn a_ban_behind_an_unlisted_proxy_is_critical() {
+    let cluster = Cluster::form(1);
+    let ban = json!({
+        "type": "rate-limit",
+        "by": "address",
+        "failures": [404],
+        "limit": {"requests": 10, "per": "10m"},
+    });
+    let document = json!({
+        "version": 1,
+        "policies": {"ban": ban},
+        "routes": {"shop": {"policies": ["ban"], "respond": {"status": 200}}},
+    });
+    let body = json!({"document": document.to_string()});
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &body);
+
+    let mut stream = phalanx_tests::http::connect(cluster.nodes[0].proxy).unwrap();
+    for host in 1..=10 {
+        let client = format!("203.0.113.{host}");
+        let headers = [("x-forwarded-for", client.as_str())];
+        let response = phalanx_tests::http::exchange(&mut stream, "GET", "/", &headers, b"");
+        assert_eq!(response.unwrap().status, 200);
+    }
+
+    let report = until_found(&cluster, &["UnsafeTraffic"]);
+    let problem = &report["problems"][0];
+    assert_eq!(problem["severity"], "critical");
+    let next = problem["next"].as_str().unwrap();
+    assert!(next.contains("trusted_proxies"), "{next}");
+}
+
+#[test]
+fn a_maintenance_is_a_note_and_no_problem() {
+    let cluster = Cluster::form(1);
+    let document = json!({"version": 1, "routes": {"shop": {"respond": {"status": 200}}}});
+    let body = json!({"document": document.to_string()});
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &body);
+    let request = json!({"route": "shop"});
+    cluster
+        .admin(0)
+        .must("POST", "/v1/maintenance/start", &request);
+
+    until_true("the doctor names the maintenance", || {
+        let notes = problems(&cluster).1["notes"].to_string();
+        notes.contains("gwctl maintenance stop --route shop")
+    });
+    until_found(&cluster, &[]);
+}

@@ -17,6 +17,7 @@ use model::{Name, Owner, Revision, Visibility};
 use traffic::{Variant, Verdict};
 
 use crate::{
+    client::client_address::ClientAddress,
     message::{forwarded, reason::Reason},
     observe::{Outcome, access::StepLine, redact, traffic::RouteLabel},
     support::timer,
@@ -87,6 +88,10 @@ pub struct RequestSummary {
     pub is_fixed_response: bool,
     /// True for a gRPC call that has lasted until the client's deadline.
     pub is_past_deadline: bool,
+    /// True if a maintenance covers the request.
+    pub is_in_maintenance: bool,
+    /// A hash of the client that an unlisted proxy reports.
+    pub(crate) reported_client: Option<u8>,
     /// The gRPC status of the response. 0 (OK) also for requests that are not gRPC calls.
     pub(crate) grpc_status: u8,
 }
@@ -207,6 +212,19 @@ impl RequestSummary {
         self.method = self.push(super::truncate(method, METHOD_BYTES_MAX));
         self.host = self.push(super::truncate(host, HOST_BYTES_MAX));
         self.path = self.push(super::truncate(path, PATH_BYTES_MAX));
+    }
+
+    /// Records the client's address.
+    #[inline]
+    pub fn set_client(&mut self, client: &ClientAddress) {
+        self.client = Some(client.nearest());
+        self.reported_client = client.reported().first().map(|reported| {
+            let bits = match reported {
+                IpAddr::V4(address) => u128::from(address.to_bits()),
+                IpAddr::V6(address) => address.to_bits(),
+            };
+            bits.to_be_bytes().into_iter().fold(0, u8::wrapping_add)
+        });
     }
 
     /// Erases the credentials in the URL. Call this before the summary is shown or stored.

@@ -66,6 +66,26 @@ pub(super) fn list(config: &Config, visibility: &Visibility) -> Vec<ListedMainte
     items
 }
 
+/// Returns a note of `doctor` for each maintenance that a caller sees.
+pub(in crate::admin::api) fn note_maintenances(
+    config: &Config,
+    visibility: &Visibility,
+) -> Vec<String> {
+    let describe = |maintenance: &Maintenance| {
+        let scope = &maintenance.scope;
+        let since_s = i64::try_from(maintenance.since.as_secs()).unwrap_or_default();
+        let since = jiff::Timestamp::from_second(since_s).unwrap_or_default();
+        let author = if is_open_to(scope, visibility) {
+            format!(", by {}", maintenance.cause.by)
+        } else {
+            String::new()
+        };
+        format!("Since {since}{author}: {}", advise_stop(scope, visibility))
+    };
+    let visible = find_visible(config, visibility);
+    visible.into_iter().map(describe).collect()
+}
+
 /// True if the caller may read the terms of this maintenance, and has a way to stop it.
 fn is_open_to(scope: &MaintenanceScope, visibility: &Visibility) -> bool {
     visibility.is_all() || scope.team.as_ref() == visibility.team()
@@ -441,5 +461,21 @@ mod tests {
             let text = describe(read_terms(&request).map(|_| None::<String>));
             assert!(text.contains(why), "{text}");
         }
+    }
+
+    #[test]
+    fn a_note_tells_a_team_only_what_concerns_it() {
+        let mut config = config();
+        start(&mut config, None, "api.example");
+        start(&mut config, None, "intranet");
+        start(&mut config, Some("pay"), "pay.cards");
+        assert_eq!(note_maintenances(&config, &team(None)).len(), 3);
+
+        let notes = note_maintenances(&config, &team(Some("pay")));
+        assert_eq!(notes.len(), 2, "{notes:?}");
+        assert!(notes[0].contains("the platform has host api.example"));
+        assert!(!notes[0].contains(", by "));
+        assert!(notes[1].contains(", by "));
+        assert!(notes[1].ends_with("gwctl maintenance stop --route pay.cards --team pay"));
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the watch of one node through a revision that adds, edits or deletes routes.
 
+mod bans;
 mod sequences;
 
 use std::{
