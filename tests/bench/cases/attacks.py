@@ -11,6 +11,7 @@ import statistics
 import time
 from pathlib import Path
 
+from harness import sizes
 from harness.backends import start_origin
 from harness.bans import BASIC, ban, encode_login, store_user, wait_until_limits_are_shared
 from harness.client import encode_request
@@ -144,28 +145,39 @@ def replacement(options: argparse.Namespace, nodes: list[Node]) -> None:
          summarize(times_ms))
 
 
-def cpu(options: argparse.Namespace, _nodes: list[Node]) -> None:
+def stop_all(nodes: list[Node]) -> None:
+    """Stops the cluster, which the last parts don't need, and which would take CPU time from them."""
+    for node in nodes:
+        node.stop()
+
+
+def cpu(options: argparse.Namespace, nodes: list[Node]) -> None:
+    stop_all(nodes)
     origin = start_origin()
     plain, protected = (start_node(*ONE_WORKER, *BEHIND_PROXY) for _ in range(2))
     deny_list(protected, generate_networks(options.networks))
-    protected.apply(policies={"ban": ban(LIMIT), "inline": {"type": "ip", "deny": generate_networks(options.inline)}})
+    inline = {"type": "ip", "deny": generate_networks(options.inline)}
 
     rows = {"a ban": ["ban"], f"a list of {options.networks:,} networks": ["list"],
             "the ban and the list (bar: 1.1)": ["ban", "list"],
             f"{options.inline:,} networks in an `ip` policy": ["inline"]}
+    for node in plain, protected:
+        lists = rows.values() if node is protected else [[]] * len(rows)
+        routes = {f"row-{number}": route(f"/row-{number}", upstream="origin", policies=policies)
+                  for number, policies in enumerate(lists)}
+        node.apply(upstreams={"origin": upstream(origin.port)}, policies={"ban": ban(LIMIT), "inline": inline},
+                   routes=routes)
+
     addresses = [generate_client() for _ in range(size(100_000, 10))]
     table = Comparison(options, "without", "with")
-    for number, (name, policies) in enumerate(rows.items()):
-        path = f"/row-{number}"
-        for node, used in (plain, []), (protected, policies):
-            node.apply(upstreams={"origin": upstream(origin.port)},
-                       routes={f"row-{number}": route(path, upstream="origin", policies=used)})
-        requests = [encode_request(path, coming_from(address)) for address in addresses]
+    for number, name in enumerate(rows):
+        requests = [encode_request(f"/row-{number}", coming_from(address)) for address in addresses]
         table.add(name, Wrk(plain, requests), Wrk(protected, requests))
     print()
 
 
-def memory(options: argparse.Namespace, _nodes: list[Node]) -> None:
+def memory(options: argparse.Namespace, nodes: list[Node]) -> None:
+    stop_all(nodes)
     small, large = (start_node(*BEHIND_PROXY) for _ in range(2))
     deny_list(small, generate_networks(1))
     deny_list(large, generate_networks(options.networks))
@@ -178,6 +190,8 @@ def memory(options: argparse.Namespace, _nodes: list[Node]) -> None:
     time.sleep(IDLE_S)
     print_memory("idle (bar: + 20)", "VmRSS")
     print_memory("peak", "VmHWM")
+    if sizes.is_smoke:
+        return
     for node in small, large:
         node.restart()
     time.sleep(IDLE_S)

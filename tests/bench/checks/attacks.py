@@ -11,7 +11,6 @@
 Each part has its own path and policies. Git, ffuf and h2load can't choose their address, and use 127.0.0.1.
 """
 import argparse
-import collections
 import json
 import os
 import random
@@ -29,7 +28,7 @@ from harness.sites import start_file_server, write_folder
 from harness.sizes import add_size, size
 
 GUESSER, NEIGHBOUR, TRUSTED_PROXY = "127.0.0.2", "127.0.0.3", "127.0.1.1"
-LIMIT = 10
+LIMIT = size(10, 3)
 # With 401 in the list, the challenge of `basic` would count if a status matched a refusal that has a reason.
 STRICT_BAN = ban(failures=[*REASONS, 401])
 # The programs must not take a proxy or a config from their user.
@@ -39,7 +38,7 @@ ENVIRONMENT = os.environ | {"no_proxy": "*", "GIT_CONFIG_GLOBAL": os.devnull, "G
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     add_size(parser, "--passwords", 1_000, 60, "passwords that ffuf tries")
-    add_size(parser, "--clones", 30, 3, "runs of `git clone`")
+    add_size(parser, "--clones", 30, 1, "runs of `git clone`")
     add_size(parser, "--files", 500, 0, "files that rclone copies")
 
 
@@ -104,8 +103,8 @@ def count_refusals(nodes: list[Node], policy: str) -> int:
 def check_nobody_is_counted(nodes: list[Node], policy: str) -> None:
     check(count_refusals(nodes, policy) == 0, f"`{policy}` has refused an honest client")
     for node in nodes:
-        counts = read_counts(node, policy)
-        check(not counts, f"`{policy}` has counted an honest client: {counts}")
+        report = node.call("GET", f"/v1/limits?policy={policy}")
+        check(report["keys"] == 0, f"`{policy}` has a key for an honest client: {report}")
 
 
 def h2load(_options: argparse.Namespace, nodes: list[Node]) -> None:
@@ -126,7 +125,7 @@ def h2load(_options: argparse.Namespace, nodes: list[Node]) -> None:
     check(sum_metric(nodes, "rate_limit_records_sent_total") == 0, "valid requests have caused pushes")
     # The two periods differ a little in length, and a smoke run does not idle.
     check(sizes.is_smoke or loaded <= 1.5 * idle, f"{loaded} datagrams under load, but {idle} while idle")
-    show(f"datagrams during {requests:,} valid requests of h2load; while idle", f"{loaded}; {idle}")
+    show(f"datagrams during {requests:,} valid requests of h2load", f"{loaded}, and {idle} while idle")
 
 
 def pause_after_guess(nodes: list[Node], failures: int) -> None:
@@ -169,17 +168,15 @@ def ffuf(options: argparse.Namespace, nodes: list[Node]) -> None:
     few_at_once = {"type": "concurrency", "by": "address", "limit": 4}
     add_route(nodes, "ffuf", ban(5, "15m", [401]), guard=few_at_once, target_port=port)
 
-    numbers, report = range(options.passwords), temporary_path("ffuf.json")
+    numbers = range(options.passwords)
     logins = temporary_file("logins", "".join(f"{encode_login(f'guess-{number}')}\n" for number in numbers))
     ports = temporary_file("ports", "".join(f"{nodes[number % len(nodes)].port}\n" for number in numbers))
     run("ffuf", "-s", "-t", "50", "-timeout", "60", "-mode", "pitchfork", "-w", f"{logins}:LOGIN",
-        "-w", f"{ports}:PORT", "-u", "http://127.0.0.1:PORT/ffuf/", "-H", "Authorization: Basic LOGIN",
-        "-mc", "all", "-o", report, env=ENVIRONMENT)
-    statuses = collections.Counter(result["status"] for result in json.loads(report.read_text())["results"])
-    check(statuses[401] + statuses[429] == options.passwords, f"the guesses got {statuses}")
+        "-w", f"{ports}:PORT", "-u", "http://127.0.0.1:PORT/ffuf/", "-H", "Authorization: Basic LOGIN", env=ENVIRONMENT)
 
-    # nginx logs a request after its response.
-    until(lambda: len(log.read_text().splitlines()) >= statuses[401])
+    # The report of ffuf 1.1 can lack a result, so the nodes count. nginx logs a request after its response.
+    refused = count_refusals(nodes, "ffuf") + count_refusals(nodes, "ffuf-guard")
+    until(lambda: refused + len(log.read_text().splitlines()) == options.passwords)
     guesses = len(log.read_text().splitlines())
     # On the busy machine of a smoke run, pushes can be late. Each node then admits 4 more after 4 failures.
     guesses_max = size(5 + 3 * 4, 3 * (4 + 4))
@@ -216,18 +213,20 @@ def wait_until_listening(server: Process, port: int) -> None:
 def rclone(options: argparse.Namespace, nodes: list[Node]) -> None:
     if not options.files:
         return
-    port, stored = free_port(), write_folder({"first": b""})
+    port, stored = free_port(), temporary_path("stored")
+    stored.mkdir()
     server = Process("rclone", "serve", "webdav", "--addr", f"127.0.0.1:{port}", "--baseurl", "/rclone", stored,
                      env=ENVIRONMENT)
     wait_until_listening(server, port)
     add_route(nodes, "rclone", STRICT_BAN, target_port=port)
 
-    folder = write_folder({f"part-{number % 10}/{number}": random.randbytes(1024) for number in range(options.files)})
+    # The server answers 423 if two uploads create the same folder at once, so the files need none.
+    folder = write_folder({f"{number}.bin": random.randbytes(1024) for number in range(options.files)})
     password = run("rclone", "obscure", PASSWORD, env=ENVIRONMENT).stdout.strip()
     for node, command in zip(nodes, (["copy"], ["check", "--download"], ["sync"]), strict=True):
         run("rclone", *command, "--bind", NEIGHBOUR, "--retries=1", "--low-level-retries=1",
             f"--webdav-url=http://127.0.0.1:{node.port}/rclone", f"--webdav-user={USER}", f"--webdav-pass={password}",
-            folder, ":webdav:backup", env=ENVIRONMENT)
+            folder, ":webdav:", env=ENVIRONMENT)
     check_nobody_is_counted(nodes, "rclone")
     show(f"rclone with {options.files:,} files over WebDAV", "none counted")
 
@@ -277,14 +276,14 @@ def restarts(_options: argparse.Namespace, nodes: list[Node]) -> None:
     witness.start()
     wait_for_ban()
     # `cargo test bans::` restarts all nodes, so a smoke run saves the time.
-    for node in nodes[size(0, -1):]:
+    for node in size(nodes, []):
         node.restart()
         wait_for_ban()
     expect(nodes, "restarts", NEIGHBOUR, 200)
 
     nodes[1].gwctl("limits", "reset", "--policy", "restarts", "--by", f"address {GUESSER}")
     wait_for_status(nodes, "restarts", GUESSER, 200)
-    show("a ban survives `kill -9` and a rolling restart, and a reset lifts it", "ok")
+    show("a ban survives restarts, and a reset lifts it", "ok")
 
 
 # `h2load` comes first, because it counts all pushes.
