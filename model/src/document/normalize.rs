@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::{Number, Value};
 
-use super::{canonical, object_bytes_max};
+use super::{canonical, size::object_bytes_max};
 use crate::{
     Config, Kind, Name, ObjectSchema, PolicyCatalog, duration,
     object_schema::{FieldSchema, TextKind},

@@ -13,7 +13,7 @@ const MANY_NETWORKS: usize = 1_000;
 /// Checks the size of an object, whose canonical JSON is `doc`. The error names a way out.
 pub(super) fn check(kind: Kind, value: &Value, doc: &[u8]) -> Result<(), String> {
     let bytes = doc.len();
-    let bytes_max = kind.bytes_max() + uncounted_bytes(kind, value);
+    let bytes_max = object_bytes_max(kind, value);
     if bytes <= bytes_max {
         return Ok(());
     }
@@ -22,6 +22,11 @@ pub(super) fn check(kind: Kind, value: &Value, doc: &[u8]) -> Result<(), String>
     Err(format!(
         "has {bytes} bytes, but may have at most {bytes_max}: {advice}"
     ))
+}
+
+/// Returns the maximum size of this object's canonical JSON.
+pub(super) fn object_bytes_max(kind: Kind, value: &Value) -> usize {
+    kind.bytes_max() + uncounted_bytes(kind, value)
 }
 
 /// True if nodes below [`LARGE_OBJECTS_LEVEL`] refuse this canonical JSON for its size.
