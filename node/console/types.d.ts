@@ -326,6 +326,7 @@ export type FileChanges = {
   deleted: number;
   examples: Array<string>;
   kept_assets?: KeptAssets;
+  networks?: NetworkCounts;
 };
 
 export type FormerNode = {
@@ -438,7 +439,7 @@ export type KeyRotation = {
   old_expires_at_s: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team" | "site";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team" | "site" | "address_list";
 
 export type KubernetesOrigin = {
   created_s: number;
@@ -460,6 +461,7 @@ export type LimitReport = {
 export type LimitReportItem = {
   admitted: number;
   by: string;
+  counts_failures?: boolean;
   counts_tokens?: boolean;
   debt_s?: number;
   each_node?: boolean;
@@ -473,6 +475,19 @@ export type LimitReportItem = {
   requests: number;
 };
 
+export type ListedBlock = {
+  by: string;
+  network: string;
+  reason: string;
+  since_ms: number;
+  until_ms?: number;
+};
+
+export type ListedDrain = {
+  target: string;
+  upstream: string;
+};
+
 export type ListedFile = {
   bytes: number;
   chunks: Array<string>;
@@ -481,6 +496,18 @@ export type ListedFile = {
 export type ListedFiles = {
   digest: string;
   files: Record<string, ListedFile>;
+};
+
+export type ListedMaintenance = {
+  by: string;
+  except: Array<string>;
+  host?: string;
+  page_bytes: number;
+  reason: string;
+  retry_after_s: number;
+  route?: string;
+  since_ms: number;
+  team?: string;
 };
 
 export type Listener = "proxy" | "proxy-tls";
@@ -550,6 +577,16 @@ export type MirrorChanges = {
 
 export type MissingChunks = {
   digests: Array<string>;
+};
+
+export type NamedSwitch = {
+  name: string;
+  was_on: boolean;
+};
+
+export type NetworkCounts = {
+  after: number;
+  before: number;
 };
 
 export type NewAdminToken = {
@@ -1053,6 +1090,19 @@ export type SuggestedException = {
 export type SuggestedExceptions = {
   items: Array<SuggestedException>;
   silent?: Array<NodeId>;
+};
+
+export type SwitchList = {
+  blocks: Array<ListedBlock>;
+  consumers: Array<string>;
+  drains: Array<ListedDrain>;
+  maintenances: Array<ListedMaintenance>;
+};
+
+export type SwitchResult = {
+  items: Array<NamedSwitch>;
+  lagging?: Array<NodeId>;
+  warnings?: Array<string>;
 };
 
 export type TargetCheckResult = {
