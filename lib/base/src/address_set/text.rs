@@ -11,6 +11,10 @@ use crate::{
 
 /// The characters that begin a comment. FireHOL uses the first, and Spamhaus the second.
 const COMMENT_STARTS: [u8; 2] = *b"#;";
+/// An IPv4 prefix that has lost a digit is shorter than this, and real networks rarely are.
+const USUAL_IPV4_BITS_MIN: u8 = 8;
+/// The same for IPv6, where `/128` can become `/12`.
+const USUAL_IPV6_BITS_MIN: u8 = 16;
 
 /// Why a text is not a list of networks. The message is meant to follow the name of the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,10 +27,10 @@ pub enum LineError {
         /// The error, with the content of the line.
         error: BadCidr,
     },
-    /// The text ends within the length of a prefix, so that `/24` has become `/2`.
+    /// A line ends within the length of a prefix, so that `/24` has become `/2`.
     #[error(
-        "line {line}: the file seems to be cut off within {network}. Download it again, or end \
-         the line if this network is meant"
+        "line {line}: {network} seems to be cut off within its prefix. Download the file again. If \
+         this huge network is meant, write it with its first address"
     )]
     CutOff {
         /// The number of the line, from 1.
@@ -43,7 +47,6 @@ impl Builder {
     /// # Errors
     /// Returns the first bad line.
     pub fn add_text(&mut self, text: &str) -> Result<(), LineError> {
-        let mut last = None;
         for (line, content) in (1..).zip(text_file::lines(text)) {
             let mut bytes = content.bytes();
             let comment = bytes.position(|byte| COMMENT_STARTS.contains(&byte));
@@ -54,16 +57,10 @@ impl Builder {
             let network: Cidr = entry
                 .parse()
                 .map_err(|error| LineError::Invalid { line, error })?;
+            if seems_cut_off(network) {
+                return Err(LineError::CutOff { line, network });
+            }
             self.add(network);
-            last = Some((line, entry, network));
-        }
-
-        // A prefix that has lost a digit almost always leaves bits of the address beyond it.
-        if let Some((line, entry, network)) = last
-            && text.ends_with(entry)
-            && AddressSet::from_iter([network]).networks().ne([network])
-        {
-            return Err(LineError::CutOff { line, network });
         }
         Ok(())
     }
@@ -78,6 +75,17 @@ impl Builder {
         }
         Ok(())
     }
+}
+
+/// True if the prefix is very short and the address has bits beyond it. That is almost always so
+/// after a prefix has lost a digit.
+fn seems_cut_off(network: Cidr) -> bool {
+    let usual_bits_min = if network.address().is_ipv4() {
+        USUAL_IPV4_BITS_MIN
+    } else {
+        USUAL_IPV6_BITS_MIN
+    };
+    network.bits() < usual_bits_min && AddressSet::from_iter([network]).networks().ne([network])
 }
 
 /// Returns the number of networks that end in this part of [`AddressSet::to_lines`].
@@ -131,10 +139,31 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_ends_within_a_prefix_is_refused() {
-        let error = read("192.0.2.0/24\n198.51.100.0/2").unwrap_err();
-        assert!(error.starts_with("line 2: the file seems to be cut off"));
-        assert_eq!(read("198.51.100.7/24\n").unwrap(), "198.51.100.0/24\n");
-        assert_eq!(read("198.51.100.0/24").unwrap(), "198.51.100.0/24\n");
+    fn a_line_that_ends_within_a_prefix_is_refused() {
+        for cut in [
+            "193.9.0.0/2",
+            "193.9.0.1/3",
+            "2001:db8::/4",
+            "2001:db8::1/12",
+        ] {
+            for rest in ["", "\n", " ; SBL1\r\n192.0.2.1\n"] {
+                let error = read(&format!("192.0.2.0/24\n{cut}{rest}")).unwrap_err();
+                let start = format!("line 2: {cut} seems to be cut off");
+                assert!(error.starts_with(&start), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_exact_huge_network_and_an_inexact_usual_one_are_accepted() {
+        for (text, lines) in [
+            ("224.0.0.0/3", "224.0.0.0/3\n"),
+            ("fc00::/7", "fc00::/7\n"),
+            ("10.0.0.9/24", "10.0.0.0/24\n"),
+            ("10.0.0.9/8", "10.0.0.0/8\n"),
+            ("2001:db8::/16", "2001::/16\n"),
+        ] {
+            assert_eq!(read(text).unwrap(), lines);
+        }
     }
 }
