@@ -74,6 +74,9 @@ pub(super) fn check_site(
             "has no effect without assets: set assets, or delete it",
         );
     }
+    if site.staging.as_ref() == Some(name) {
+        violations.add("staging", "names this site: name another one, or delete it");
+    }
 
     let source = (site.from.is_some(), site.digest);
     let Some(digest) = check_source(after, name, source, violations) else {

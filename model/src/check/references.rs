@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Registry, Requirement, Route, Sink, Sso, TcpRoute, Upstream, Visibility, key::StoredKey,
+    Registry, Requirement, Route, Sink, Site, Sso, TcpRoute, Upstream, Visibility, key::StoredKey,
     policy::Reference, suggest, text_or_secret,
 };
 
@@ -115,6 +115,11 @@ fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
     references
 }
 
+fn site_references(site: &Site) -> Vec<Reference> {
+    let names = site.staging.iter();
+    Vec::from_iter(names.map(|name| Reference::new("staging", Kind::Site, name)))
+}
+
 fn key_references(key: &StoredKey) -> Vec<Reference> {
     vec![Reference::new("consumer", Kind::Consumer, &key.consumer)]
 }
@@ -211,7 +216,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
             Kind::Registry,
         ],
         Kind::Schema | Kind::RuleSet | Kind::AddressList => &[Kind::Policy],
-        Kind::Site => &[Kind::Route],
+        Kind::Site => &[Kind::Route, Kind::Site],
         Kind::Route
         | Kind::Key
         | Kind::TcpRoute
@@ -248,12 +253,12 @@ fn for_each_reference(
         Kind::Certificate => scan(&config.certificates, name, certificate_references, visit),
         Kind::Sso => scan(&config.sso, name, sso_references, visit),
         Kind::Registry => scan(&config.registries, name, registry_references, visit),
+        Kind::Site => scan(&config.sites, name, site_references, visit),
         Kind::Secret
         | Kind::Revocation
         | Kind::RotatingKey
         | Kind::Schema
         | Kind::RuleSet
-        | Kind::Site
         | Kind::AddressList
         | Kind::FloatingIp
         | Kind::Team => {}

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Digest, PATH_BYTES_MAX};
-use crate::{defaults::is_default, duration::OptionalText};
+use crate::{Name, defaults::is_default, duration::OptionalText};
 
 /// How long a site serves the assets of an earlier version by default.
 const DEFAULT_KEEP: Duration = Duration::from_secs(7 * 86_400);
@@ -60,6 +60,10 @@ pub struct Site {
         skip_serializing_if = "Option::is_none"
     )]
     pub keep: Option<Duration>,
+    /// The site in which releases are tried first. Its files may be published here without a
+    /// confirmation, unless it protects them more than its home page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staging: Option<Name>,
 }
 
 impl Site {

@@ -175,6 +175,20 @@ fn the_fields_of_a_site_must_fit_its_files() {
 }
 
 #[test]
+fn the_staging_of_a_site_is_another_site_of_its_owner() {
+    let config = Config::default().with_ops(&[
+        put(Kind::Team, "pay", &json!({})),
+        put(Kind::Site, "pay.next", &json!({})),
+        put(Kind::Site, "next", &json!({})),
+    ]);
+    let site = |staging: &str| check_with(&config, Kind::Site, APP, json!({"staging": staging}));
+    assert_accepted(&site("next"));
+    assert_refused(&site("a"), "a.staging: names this site");
+    assert_refused(&site("missing"), "a.staging: there is no site");
+    assert_refused(&site("pay.next"), "a.staging: pay.next belongs to team pay");
+}
+
+#[test]
 fn a_release_may_not_change_an_asset_of_the_current_or_an_earlier_version() {
     let mut config = Config::default();
     for files in [APP, &[("assets/2.js", "two")][..]] {
