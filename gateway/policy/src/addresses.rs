@@ -3,7 +3,7 @@
 //! Such a field is a `Vec` of [`AddressItem`]. A type passes it to [`references`] in
 //! [`PolicyType::references`](crate::PolicyType::references), and compiles it to [`Addresses`].
 
-use std::{borrow::Cow, collections::BTreeMap, fmt, iter, net::IpAddr, sync::Arc};
+use std::{borrow::Cow, cell::RefCell, collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use base::{address_set::AddressSet, cidr::Cidr};
 use gateway_core::{
@@ -154,7 +154,7 @@ impl Addresses {
         let mut is_incomplete = false;
         for (index, item) in items.iter().enumerate() {
             match item {
-                AddressItem::Network(text) => match parse_network(text, config) {
+                AddressItem::Network(text) => match parse_network(text) {
                     Ok(network) => networks.push(network),
                     Err(message) => violations.add(format!("{path}[{index}]"), message),
                 },
@@ -210,30 +210,7 @@ impl Addresses {
         self.covers_set(&AddressSet::from_iter([network]))
     }
 
-    /// True if the field is known to have all addresses of `other`.
-    pub fn covers(&self, other: &Self) -> bool {
-        !other.is_incomplete && other.sets().all(|set| self.covers_set(set))
-    }
-
-    /// Like [`covers`](Self::covers), but a list of `old` may be refreshed: the same name is
-    /// enough, unless the list [is halved](AddressSet::is_halved_in).
-    pub fn keeps(&self, old: &Self) -> bool {
-        let keeps_list = |(name, list): (&Name, &Arc<AddressSet>)| {
-            let refreshed = self.lists.get(name);
-            refreshed.is_some_and(|new| Arc::ptr_eq(list, new) || !list.is_halved_in(new))
-                || self.covers_set(list)
-        };
-        !old.is_incomplete && self.covers_set(&old.networks) && old.lists.iter().all(keeps_list)
-    }
-
-    fn sets(&self) -> impl Iterator<Item = &AddressSet> {
-        iter::once(&self.networks).chain(self.lists.values().map(|list| &**list))
-    }
-
     fn covers_set(&self, other: &AddressSet) -> bool {
-        if self.sets().any(|set| std::ptr::eq(set, other)) {
-            return true;
-        }
         let mut rest = other.without(&self.networks);
         for list in self.lists.values() {
             rest = rest.without(list);
@@ -242,10 +219,75 @@ impl Addresses {
     }
 }
 
-fn parse_network(text: &str, config: Option<&Config>) -> Result<Cidr, String> {
+/// Compares the fields of two configs. Many rules can share a list of a million networks, so it
+/// remembers its results by the names of lists. All first arguments must thus be from one config,
+/// and all second arguments from the other.
+#[derive(Debug, Default)]
+pub struct AddressComparer {
+    halved: RefCell<BTreeMap<Name, bool>>,
+    covered: RefCell<BTreeMap<Coverage, bool>>,
+}
+
+/// A list, and the items of a field that may have all its addresses.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Coverage {
+    list: Name,
+    wider_lists: Vec<Name>,
+    wider_networks: String,
+}
+
+impl AddressComparer {
+    /// True if `wider` is known to have all addresses of `other`.
+    pub fn covers(&self, wider: &Addresses, other: &Addresses) -> bool {
+        let mut lists = other.lists.iter();
+        !other.is_incomplete
+            && wider.covers_set(&other.networks)
+            && lists.all(|(name, list)| self.covers_list(wider, name, list))
+    }
+
+    /// Like [`covers`](Self::covers), but a list of `old` may be refreshed: the same name is
+    /// enough, unless the list [is halved](AddressSet::is_halved_in).
+    pub fn keeps(&self, new: &Addresses, old: &Addresses) -> bool {
+        let mut lists = old.lists.iter();
+        !old.is_incomplete
+            && new.covers_set(&old.networks)
+            && lists.all(|(name, list)| {
+                self.refreshes_list(new, name, list) || self.covers_list(new, name, list)
+            })
+    }
+
+    /// True if `new` has a version of the list that is not halved.
+    fn refreshes_list(&self, new: &Addresses, name: &Name, list: &Arc<AddressSet>) -> bool {
+        let Some(refreshed) = new.lists.get(name) else {
+            return false;
+        };
+        let is_halved = || !Arc::ptr_eq(list, refreshed) && list.is_halved_in(refreshed);
+        let mut known = self.halved.borrow_mut();
+        !*known.entry(name.clone()).or_insert_with(is_halved)
+    }
+
+    fn covers_list(&self, wider: &Addresses, name: &Name, list: &Arc<AddressSet>) -> bool {
+        if wider.lists.values().any(|own| Arc::ptr_eq(own, list)) {
+            return true;
+        }
+        let coverage = Coverage {
+            list: name.clone(),
+            wider_lists: wider.lists.keys().cloned().collect(),
+            wider_networks: wider.networks.to_lines(),
+        };
+        let mut known = self.covered.borrow_mut();
+        *known
+            .entry(coverage)
+            .or_insert_with(|| wider.covers_set(list))
+    }
+}
+
+/// The error depends only on the text, so that a team can't probe for the lists of other owners.
+fn parse_network(text: &str) -> Result<Cidr, String> {
     text.parse::<Cidr>().map_err(|error| {
-        if config.is_some_and(|config| config.address_lists.contains_key(text)) {
-            format!("{text} is an address list: write {{list: {text}}}")
+        let has_letter = text.bytes().any(|byte| byte.is_ascii_alphabetic());
+        if has_letter && Name::new(text).is_ok() {
+            format!("{error}. For an address list, write {{list: {text}}}")
         } else {
             error.to_string()
         }
@@ -263,4 +305,52 @@ fn read_list(
     config
         .shared_address_list(name)
         .map_err(|error| Violation::new(path, format!("{name}: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const THREE: &str = "192.0.2.1 192.0.2.3 192.0.2.5";
+    const ONE: &str = "192.0.2.1";
+
+    fn set(networks: &str) -> AddressSet {
+        let networks = networks.split_whitespace();
+        networks.map(|text| text.parse::<Cidr>().unwrap()).collect()
+    }
+
+    /// Returns a field with one list, which has the networks `listed`.
+    fn field(name: &str, listed: &str, networks: &str) -> Addresses {
+        Addresses {
+            networks: set(networks),
+            lists: BTreeMap::from([(Name::new(name).unwrap(), Arc::new(set(listed)))]),
+            is_incomplete: false,
+        }
+    }
+
+    /// A second comparison would notice that the test has exchanged the content of the list.
+    #[test]
+    fn a_pair_of_lists_is_compared_only_once() {
+        let old = field("a", THREE, "");
+        for compare in [AddressComparer::keeps, AddressComparer::covers] {
+            for name in ["a", "b"] {
+                let cut = field(name, ONE, "");
+                assert!(!compare(&AddressComparer::default(), &cut, &old));
+
+                let comparer = AddressComparer::default();
+                assert!(compare(&comparer, &field(name, THREE, ""), &old));
+                assert!(compare(&comparer, &cut, &old));
+            }
+        }
+    }
+
+    #[test]
+    fn a_result_is_not_reused_for_a_field_with_other_items() {
+        let comparer = AddressComparer::default();
+        let old = field("a", THREE, "");
+        assert!(comparer.keeps(&field("a", ONE, "192.0.2.0/24"), &old));
+        assert!(!comparer.keeps(&field("a", ONE, ""), &old));
+        assert!(comparer.keeps(&field("b", THREE, ""), &old));
+        assert!(!comparer.keeps(&field("b", THREE, ""), &field("c", "::1", "")));
+    }
 }

@@ -7,7 +7,7 @@ use model::{Code, Config, check::VIOLATIONS_MAX, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, LogField, Policy, PolicyType, Reason,
     Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
-    addresses::{self, AddressItem, Addresses},
+    addresses::{self, AddressComparer, AddressItem, Addresses},
     notes::RefusalCause,
 };
 use schemars::JsonSchema;
@@ -85,7 +85,7 @@ impl PolicyType for Ip {
 
         let old_deny = Addresses::for_comparison(&old.deny, before);
         let new_deny = Addresses::for_comparison(&new.deny, after);
-        opens_family || !new_deny.keeps(&old_deny)
+        opens_family || !AddressComparer::default().keeps(&new_deny, &old_deny)
     }
 
     fn review(spec: &Spec, review: &mut Review) {
@@ -368,6 +368,8 @@ mod tests {
         let config = config_with_lists();
         for (item, path, part) in [
             (json!("drop"), "deny[0]", "write {list: drop}"),
+            // The hint must not reveal whether a list exists.
+            (json!("gone"), "deny[0]", "write {list: gone}"),
             (json!(7), "deny[0]", "{list: NAME}"),
             (json!({"list": "gone"}), "deny[0].list", "there is no"),
             (json!({"list": "drop", "x": 1}), "deny[0].x", "field"),

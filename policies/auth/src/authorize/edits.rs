@@ -7,7 +7,7 @@ use base::cidr::Cidr;
 use expression::{Comparer, ParsedExpression, Program};
 use model::{Config, Name};
 use policy::{
-    addresses::{AddressItem, Addresses, list_differs},
+    addresses::{AddressComparer, AddressItem, Addresses, list_differs},
     facts::body_scope,
 };
 
@@ -16,11 +16,13 @@ use super::{RuleSpec, Spec};
 /// True if a rule in `deny` is removed or narrowed.
 pub(super) fn denies_less(old: &Spec, new: &Spec, [before, after]: [&Config; 2]) -> bool {
     let comparer = Comparer::default();
+    let addresses = AddressComparer::default();
     let new_rules = parse_rules(&new.deny, after);
     let is_kept = |old: &ParsedRule<'_>| {
         let mut candidates = new_rules.iter();
         candidates.any(|new| {
-            old.is_part_of(new, &comparer, Addresses::keeps) && !new.stops_checking_head_as_get(old)
+            old.is_part_of(new, &comparer, |wider, own| addresses.keeps(wider, own))
+                && !new.stops_checking_head_as_get(old)
         })
     };
     !changed_alternatives(&old.deny, &new.deny, [before, after])
@@ -34,11 +36,12 @@ pub(super) fn admits_everybody_anew(old: &Spec, new: &Spec, [before, after]: [&C
         return false;
     };
     let comparer = Comparer::default();
+    let addresses = AddressComparer::default();
     let old_rules = parse_rules(old_specs, before);
     let was_allowed = |new: &ParsedRule<'_>| {
         let mut candidates = old_rules.iter();
         candidates.any(|old| {
-            new.is_part_of(old, &comparer, Addresses::covers)
+            new.is_part_of(old, &comparer, |wider, own| addresses.covers(wider, own))
                 && !new.stops_checking_head_as_get(old)
         })
     };
@@ -129,7 +132,7 @@ impl ParsedRule<'_> {
         &self,
         wider: &ParsedRule<'_>,
         comparer: &Comparer,
-        has_addresses: fn(&Addresses, &Addresses) -> bool,
+        has_addresses: impl Fn(&Addresses, &Addresses) -> bool,
     ) -> bool {
         let is_sublist = |part: &Vec<String>, whole: &Vec<String>| {
             part.iter().all(|entry| whole.contains(entry))
