@@ -19,7 +19,7 @@ use crate::{
     command::write::unprotect_parameter,
     error::CommandError,
     input::ask_to_unprotect,
-    output::changes::describe_loss,
+    output::changes::describe_risks,
 };
 
 /// The chunks of a site that a node needs.
@@ -134,7 +134,7 @@ impl DocumentChange<'_> {
 
     /// Asks whether the change may end a protection. Without a terminal, fails as the write would.
     fn confirm(&self, planned: &WriteResult) -> Result<(), CommandError> {
-        let losses = planned.unprotected.iter().map(describe_loss).collect();
+        let losses = describe_risks(planned);
         let refusal = CommandError::unprotected(&planned.unprotect).with_lines(losses);
         if !self.client.may_ask() {
             return Err(refusal);

@@ -43,7 +43,7 @@ pub(crate) fn ask_for_confirmation(
         let error = CommandError::usage(
             "can't ask for confirmation without a terminal; nothing was changed",
         );
-        let lines = planned.unprotected.iter().map(describe_loss).collect();
+        let lines = describe_risks(planned);
         let flag = gate::flag(&planned.unprotect).map(|flag| format!(" {flag}"));
         let hint = format!("add --yes{}", flag.unwrap_or_default());
         return Err(error.with_lines(lines).hint(hint));
@@ -111,8 +111,16 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
     )
 }
 
+/// Returns the lines with which a plan is refused: its losses, and its warnings. These have the
+/// causes of losses, and the losses that belong to no route.
+pub(crate) fn describe_risks(planned: &WriteResult) -> Vec<String> {
+    let losses = planned.unprotected.iter().map(describe_loss);
+    let warnings = planned.warnings.iter().map(|warning| sanitize(warning));
+    losses.chain(warnings).collect()
+}
+
 /// Says in one line which requests lose which policies.
-pub(crate) fn describe_loss(loss: &Unprotected) -> String {
+fn describe_loss(loss: &Unprotected) -> String {
     match loss.examples.first() {
         // A share of 0 would read as harmless, but only means that there was no traffic.
         Some(request) if loss.share <= 0.0 => format!("{loss}: for example {}", sanitize(request)),

@@ -16,7 +16,7 @@ use model::{
 use self::mismatches::Mismatches;
 use self::stand_ins::StandIns;
 use crate::{
-    gate::only_revokes_access,
+    gate::{halved_lists, only_revokes_access},
     protection::{
         self, Comparison,
         losses::{self, PAIRS_MAX, View},
@@ -70,6 +70,10 @@ pub fn effects(
         report.add_loss(loss, None);
     }
     let mut effects = report.into_effects();
+    // A halved list explains the losses, so it comes first.
+    let halved = halved_lists::find(&compiled.catalog, [before, after], ops);
+    let halved: BTreeSet<String> = halved.into_values().collect();
+    effects.warnings.splice(..0, halved);
     let others = warnings::all_warnings(compiled, &new, ops, gaps, visibility);
     effects.warnings.extend(others);
     effects

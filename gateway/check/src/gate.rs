@@ -3,7 +3,7 @@
 //! write is committed on.
 
 mod denied_groups;
-mod halved_lists;
+pub(crate) mod halved_lists;
 mod restarted_quotas;
 
 use std::collections::BTreeSet;
@@ -300,7 +300,11 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     let halved = if found.is_empty() {
         HalvedLists::new()
     } else {
-        halved_lists::find(&new.compiled.catalog, write)
+        halved_lists::find(
+            &new.compiled.catalog,
+            [write.before, write.after],
+            write.ops,
+        )
     };
     for loss in &found {
         let names =
@@ -451,11 +455,8 @@ fn describe_cause(loss: &Unprotected, write: Write<'_>, halved: &HalvedLists<'_>
     if loss.kind != LossKind::Policy {
         return String::new();
     }
-    if let Some(list) = loss.policies.iter().find_map(|policy| halved.get(policy)) {
-        return format!(
-            ", because address list {list} would shrink by half or more. Its download may be cut \
-             off"
-        );
+    if let Some(sentence) = loss.policies.iter().find_map(|policy| halved.get(policy)) {
+        return format!(", because {sentence}");
     }
     if loss.policies.iter().all(|policy| new.contains(policy)) {
         return ", which the change may weaken".to_owned();

@@ -15,7 +15,10 @@ use std::collections::BTreeSet;
 use base::clock::Timestamp;
 use gateway_core::support::violations::Violations;
 use gateway_routes::CompiledConfig;
-use model::{Config, Kind, Name, Op, Visibility, api::Unprotected, check::foreign_syntax};
+use model::{
+    Config, Kind, Name, Op, PolicyCatalog, Visibility, api::Unprotected, check::foreign_syntax,
+};
+use policy::Catalog;
 
 use crate::{
     affected::{HOSTS_MAX, ROUTES_MAX},
@@ -73,6 +76,8 @@ pub(crate) fn all_warnings(
     let unfit = client_certificates::warnings(after, &changed, visibility);
     warnings.extend(capped(unfit));
     warnings.extend(unused_host_prefix_warnings(after, &changed));
+    let unused = unused_list_warnings(&installed.catalog, after, &changed);
+    warnings.extend(capped(unused));
     warnings
 }
 
@@ -142,4 +147,28 @@ fn unused_host_prefix_warnings(after: &Config, changed: &Changed<'_>) -> Vec<Str
         }
     }
     warnings
+}
+
+/// Warns about the changed address lists that no policy names, as after a typing error.
+fn unused_list_warnings(catalog: &Catalog, after: &Config, changed: &Changed<'_>) -> Vec<String> {
+    let mut unused: BTreeSet<&Name> = after.address_lists.keys().collect();
+    unused.retain(|name| changed.contains(&(Kind::AddressList, *name)));
+    for entry in after.policies.values() {
+        if unused.is_empty() {
+            break;
+        }
+        for reference in catalog.references(&entry.spec).unwrap_or_default() {
+            if reference.kind == Kind::AddressList {
+                unused.remove(&reference.name);
+            }
+        }
+    }
+
+    let describe = |name: &Name| {
+        format!(
+            "no policy uses address list {name}: check its name, or add {{list: {name}}} to `deny` \
+             or `allow` of an `ip` policy"
+        )
+    };
+    unused.into_iter().map(describe).collect()
 }

@@ -40,6 +40,10 @@ fn an_address_list_is_replaced_exported_reverted_and_fetched() {
     assert_eq!(status(), 403);
     assert_eq!(gwctl.json("address-list get drop")["spec"]["networks"], 4);
 
+    write_file(&path("drop.txt"), "192.0.2.0/24\n");
+    let cause = "address list drop loses half or more of its networks (4 before, 1 after)";
+    gwctl.fails(&set, 1, cause);
+
     let mut export = gwctl.json("export");
     let prune = |document: String| {
         let ran = gwctl.feed("apply -f - --prune -o json", &document);
@@ -58,4 +62,10 @@ fn an_address_list_is_replaced_exported_reverted_and_fetched() {
     gwctl.must(&format!("address-list get drop --to {}", folder.display()));
     let stored = fs::read_to_string(folder.join("networks.txt")).unwrap();
     assert_eq!(stored, "192.0.2.0/24\n198.51.100.0/24\n203.0.113.0/24\n");
+
+    let typo = gwctl.feed("address-list set drpo -", list);
+    assert!(
+        typo.err.contains("no policy uses address list drpo"),
+        "{typo:?}"
+    );
 }

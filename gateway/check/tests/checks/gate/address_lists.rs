@@ -1,6 +1,6 @@
 //! Refreshes of address lists, and edits of the policies that use them.
 
-use model::Dependencies;
+use model::{Dependencies, Visibility};
 use testkit::address_list;
 
 use super::*;
@@ -9,6 +9,8 @@ const FOUR: &str = "192.0.2.1 192.0.2.3 192.0.2.5 192.0.2.7";
 const THREE: &str = "192.0.2.1 192.0.2.3 192.0.2.5";
 const TWO: &str = "192.0.2.1 192.0.2.3";
 const ALL_IPV4: &str = "0.0.0.0/1 128.0.0.0/1";
+const HALVED: &str = "address list a loses half or more of its networks (4 before, 2 after). Its \
+                      download may be cut off";
 
 fn ip(field: &str, items: &Value) -> Value {
     json!({"type": "ip", field: items})
@@ -57,11 +59,39 @@ fn a_halved_list_is_named_also_if_its_policy_changes_or_gets_another_name() {
     for ops in [vec![cut.clone()], vec![cut.clone(), policy("p", longer)]] {
         let losses = judge(&before, &ops, Owner::Platform, &Intent::default()).unwrap_err();
         let text = losses.to_string();
-        assert!(text.contains("address list a would shrink"), "{text}");
+        assert!(text.contains(&format!(", because {HALVED}")), "{text}");
     }
 
     let renamed = [cut, policy("q", spec), route("r", "/r", &["q"])];
     assert_eq!(flag(&before, &renamed), "r");
+}
+
+/// Returns the warnings of a plan that stores a list, while a policy has the list `a` in `field`.
+fn plan_warnings(field: &str, name: &str, networks: &str) -> String {
+    let mut before = config_with(ip(field, &json!([{"list": "a"}])));
+    let ops = [address_list(&mut before, name, json!({}), networks)];
+    let after = before.with_ops(&ops);
+    let compiled = CompiledConfig::new(policies_standard::standard());
+    let compiled = compiled.install(&before).unwrap();
+    let effects = gateway_check::effects(&compiled, &Visibility::ALL, &before, &after, &ops, &[]);
+    effects.warnings.join("\n")
+}
+
+#[test]
+fn a_plan_warns_of_a_halved_list_that_denies() {
+    let warnings = plan_warnings("deny", "a", TWO);
+    assert!(warnings.starts_with(HALVED), "{warnings}");
+    for (field, networks) in [("deny", THREE), ("allow", TWO)] {
+        let warnings = plan_warnings(field, "a", networks);
+        assert!(!warnings.contains("address list"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_plan_warns_of_a_stored_list_that_no_policy_uses() {
+    let warnings = plan_warnings("deny", "typo", TWO);
+    let advice = "no policy uses address list typo: check its name, or add {list: typo} to";
+    assert!(warnings.contains(advice), "{warnings}");
 }
 
 #[test]
