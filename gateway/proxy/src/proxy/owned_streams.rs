@@ -15,7 +15,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use base::clock::Timestamp;
+use base::{address_set::AddressSet, clock::Timestamp};
 use bytes::Bytes;
 use compact_str::CompactString;
 use gateway_core::{
@@ -107,9 +107,14 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    fn has_access(&self, compiled: &CompiledConfig, now: Timestamp) -> bool {
+    fn has_access(
+        &self,
+        compiled: &CompiledConfig,
+        trusted_proxies: &AddressSet,
+        now: Timestamp,
+    ) -> bool {
         if let Some(client) = &self.client
-            && compiled.find_block(client, now).is_some()
+            && compiled.find_block(client, trusted_proxies, now).is_some()
         {
             return false;
         }
@@ -138,6 +143,8 @@ pub(crate) struct OwnedStreams {
     checked_version: Cell<u64>,
     /// When the first API key of these streams expires.
     next_expiry: Cell<Option<Timestamp>>,
+    /// No block ends the streams of these addresses.
+    trusted_proxies: AddressSet,
 }
 
 /// An open stream that ends if its caller loses access.
@@ -150,6 +157,13 @@ pub(crate) struct OwnedStream {
 }
 
 impl OwnedStreams {
+    pub(super) fn new(trusted_proxies: AddressSet) -> Self {
+        Self {
+            trusted_proxies,
+            ..Self::default()
+        }
+    }
+
     /// Watches a stream until the returned value is dropped. `is_admitted` asks its policies.
     pub(super) fn open(
         &self,
@@ -212,7 +226,7 @@ impl OwnedStreams {
         now: Timestamp,
         is_admitted: impl Fn(&Owner) -> bool,
     ) -> bool {
-        if !owner.has_access(compiled, now) || !is_admitted(owner) {
+        if !owner.has_access(compiled, &self.trusted_proxies, now) || !is_admitted(owner) {
             return false;
         }
         let expiries = [self.next_expiry.get(), owner.expires_at(compiled)];

@@ -164,8 +164,9 @@ impl Services {
         client.traffic = Traffic::new(settings.traffic.clone());
 
         let options = &settings.options;
-        let trusted_proxies = options.trusted_proxies.iter().copied().collect();
+        let trusted_proxies: AddressSet = options.trusted_proxies.iter().copied().collect();
         let trusted_identity_proxies = options.trusted_identity_proxies.iter().copied().collect();
+        let owned_streams = OwnedStreams::new(trusted_proxies.clone());
 
         // Without an access log for the node, routes can still turn one on.
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
@@ -189,7 +190,7 @@ impl Services {
             cancellations,
             compiled: RefCell::new(CurrentConfig::new(compiled)),
             turn: Cell::new(0),
-            owned_streams: OwnedStreams::default(),
+            owned_streams,
             streams_config: Cell::new(None),
             settings,
         })

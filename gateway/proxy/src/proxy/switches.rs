@@ -46,7 +46,8 @@ impl<'a> Flow<'a> {
             return Ok(());
         }
         let client = self.record_client(&head.headers);
-        let block = self.compiled.find_block(&client, Timestamp::now());
+        let proxies = &self.services.trusted_proxies;
+        let block = self.compiled.find_block(&client, proxies, Timestamp::now());
         if block.is_none() {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 mod blocks;
 mod maintenance;
+mod statistics;
 
 use std::{net::SocketAddr, sync::Arc};
 

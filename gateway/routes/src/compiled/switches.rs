@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::clock::Timestamp;
+use base::{address_set::AddressSet, clock::Timestamp};
 use gateway_core::client::client_address::ClientAddress;
 use model::{
     Config,
@@ -25,14 +25,22 @@ impl CompiledConfig {
     /// reports for it.
     ///
     /// Unlike `deny` of an `ip` policy, a block lets an unreadable address pass. Otherwise one
-    /// block could close all routes for all clients of a proxy.
-    pub fn find_block(&self, client: &ClientAddress, now: Timestamp) -> Option<Network> {
+    /// block could close all routes for all clients of a proxy. For the same reason, no block
+    /// applies to the node's `trusted_proxies`, which a node may not have reported in time.
+    pub fn find_block(
+        &self,
+        client: &ClientAddress,
+        trusted_proxies: &AddressSet,
+        now: Timestamp,
+    ) -> Option<Network> {
         let reported = client.reported().iter().copied();
         let (network, _) = client
             .exact()
             .into_iter()
             .chain(reported)
-            .filter(|address| self.blocked.contains(*address))
+            .filter(|address| {
+                self.blocked.contains(*address) && !trusted_proxies.contains(*address)
+            })
             .find_map(|address| self.config.switches.blocks.find(address, now))?;
         Some(network)
     }

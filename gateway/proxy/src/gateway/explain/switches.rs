@@ -1,6 +1,6 @@
 //! Explains the refusal of a request by a block or a maintenance.
 
-use base::clock::Timestamp;
+use base::{address_set::AddressSet, clock::Timestamp};
 use gateway_core::message::{reading::Reading, reason::Reason};
 use gateway_routes::{CompiledConfig, explain::ParsedRequest};
 use model::{
@@ -30,7 +30,8 @@ pub(super) fn explain(
         .clean_simulated(&mut parsed.headers);
     let client = simulated_client(settings, &parsed.headers);
 
-    if let Some(network) = compiled.find_block(&client, Timestamp::now()) {
+    let proxies: AddressSet = settings.options.trusted_proxies.iter().copied().collect();
+    if let Some(network) = compiled.find_block(&client, &proxies, Timestamp::now()) {
         // Teams can't list the blocks.
         let text = if visibility.is_all() {
             format!("{}, and {network} is blocked", client.describe())

@@ -42,7 +42,7 @@ fn block_for(network: &str, duration: Option<Duration>) -> SwitchChange {
     }
 }
 
-async fn block(gateway: &TestGateway, network: &str) {
+pub(super) async fn block(gateway: &TestGateway, network: &str) {
     switch(gateway, &block_for(network, None)).await;
 }
 
@@ -115,6 +115,49 @@ async fn a_block_finds_the_client_behind_proxies_and_spares_an_unreadable_addres
         let response = get(&gateway, from, "a/", &forwarded_for(addresses)).await;
         assert_eq!(response.status, expected, "{from}: {addresses}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_spares_a_trusted_proxy_but_not_the_clients_behind_it() {
+    let gateway = responding();
+    for network in ["127.0.0.2/31", "203.0.113.7"] {
+        block(&gateway, network).await;
+    }
+
+    for (from, lines, expected) in [
+        (PROXY, String::new(), 200),
+        (PROXY, forwarded_for("192.0.2.1"), 200),
+        (PROXY, forwarded_for("203.0.113.7"), 403),
+        (PROXY, forwarded_for(PEER), 403),
+        (PEER, String::new(), 403),
+        (PEER, forwarded_for(PROXY), 403),
+    ] {
+        let response = get(&gateway, from, "a/", &lines).await;
+        assert_eq!(response.status, expected, "{from}: {lines}");
+    }
+    let explained = explain(&gateway, &[("x-forwarded-for", PROXY)]).await;
+    assert_eq!(explained.refused, None);
+}
+
+#[tokio::test]
+async fn a_block_spares_the_open_and_the_new_tcp_connections_of_a_trusted_proxy() {
+    let target = Target::start("hello", true).await;
+    let route = json!({"listeners": ["one"], "upstream": "u"});
+    let objects = [upstream(target.address), (Kind::TcpRoute, "t", route)];
+    let mut settings = with_listener(|_| ());
+    settings.options.trusted_proxies = vec![PROXY.parse().unwrap()];
+    let gateway = start(settings, &objects);
+    let mut open = connect(gateway.tcp("one"), PROXY).await;
+    open.exact("hello").await;
+    let mut blocked = connect(gateway.tcp("one"), PEER).await;
+    blocked.exact("hello").await;
+
+    block(&gateway, "127.0.0.2/31").await;
+    assert_eq!(blocked.rest().await, "");
+    open.write("echo").await;
+    open.exact("echo").await;
+    let mut new = connect(gateway.tcp("one"), PROXY).await;
+    new.exact("hello").await;
 }
 
 #[tokio::test]

@@ -28,7 +28,7 @@ fn of_host(host: &str) -> MaintenanceScope {
     }
 }
 
-fn of_route(route: &str) -> MaintenanceScope {
+pub(super) fn of_route(route: &str) -> MaintenanceScope {
     MaintenanceScope {
         team: None,
         subject: MaintenanceSubject::Route(Name::new(route).unwrap()),
@@ -52,7 +52,7 @@ async fn close_with(gateway: &TestGateway, scope: MaintenanceScope, terms: Maint
     switch(gateway, &change).await;
 }
 
-async fn close(gateway: &TestGateway, scope: MaintenanceScope) {
+pub(super) async fn close(gateway: &TestGateway, scope: MaintenanceScope) {
     close_with(gateway, scope, MaintenanceTerms::default()).await;
 }
 
@@ -65,7 +65,7 @@ async fn status(gateway: &TestGateway, url: &str) -> u16 {
 }
 
 /// Returns a route that answers with 200.
-fn responding(name: &'static str, policies: &[&str]) -> Object {
+pub(super) fn responding(name: &'static str, policies: &[&str]) -> Object {
     let spec = json!({"respond": {"status": 200}, "policies": policies});
     route(name, spec)
 }

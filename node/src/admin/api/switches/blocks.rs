@@ -20,7 +20,8 @@ use crate::{
 };
 
 /// How long a block waits for the DNS, and for the settings of other nodes. After that, it goes
-/// without their answers, because an outage must not keep an admin from stopping an attack.
+/// without their answers, because an outage must not keep an admin from stopping an attack. A
+/// silent node still spares its own trusted proxies.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Returns the blocks that have not expired.
@@ -133,8 +134,8 @@ async fn find_vital_networks(cluster: &ClusterHandle) -> Vec<VitalNetwork> {
         vital.extend(networks.into_iter().map(|network| VitalNetwork {
             network,
             explanation: format!(
-                "a trusted proxy of node {name}, so it could refuse all clients behind that proxy. \
-                 Block the address of the client, or narrow the node's setting"
+                "a trusted proxy of node {name}, which applies no block to it. Block the address \
+                 of the client, or narrow the node's setting"
             ),
         }));
     }
