@@ -47,8 +47,8 @@ struct Nginx<'n> {
     output: Output,
     /// The number of routes generated from `map` entries so far.
     map_routes: usize,
-    /// The translated `allow` and `deny`, by the address of their block.
-    access_by_block: HashMap<*const Directive, addresses::Access>,
+    /// The translated `allow` and `deny`, which blocks with equal rules share.
+    access_by_rules: HashMap<Vec<addresses::AddressRule<'n>>, addresses::Access>,
 }
 
 /// Translates a config of nginx: `nginx.conf`, a file with only servers, or the output of
@@ -94,7 +94,7 @@ pub fn nginx(
         files,
         output: Output::new(file, options),
         map_routes: 0,
-        access_by_block: HashMap::new(),
+        access_by_rules: HashMap::new(),
     };
     // Includes were expanded above, so each remaining one names a missing file.
     for missing in named(&http, "include") {

@@ -1,7 +1,12 @@
 //! Translates `allow` and `deny`.
 //!
 //! In nginx, the first matching line wins. In a policy `ip`, `deny` always wins. A blocklist can
-//! have 100,000 lines, which each location inherits.
+//! have 100,000 lines, which each server may include and each location inherits.
+
+use std::{
+    hash::{Hash, Hasher},
+    rc::Rc,
+};
 
 use base::{address_set::AddressSet, cidr::Cidr};
 use model::Kind;
@@ -12,7 +17,7 @@ use super::{
     access::{find_address_rules, is_address_rule},
     syntax::{Directive, named},
 };
-use crate::{SourcePosition, field::put, output::Output, rule::Rule};
+use crate::{field::put, output::Output, rule::Rule};
 
 /// The effect of the `allow` and `deny` in one block.
 pub(super) enum Access {
@@ -25,11 +30,42 @@ pub(super) enum Access {
         policy: String,
         accepted: AddressSet,
     },
-    /// A line has this text in place of a network.
-    Invalid {
-        position: SourcePosition,
-        text: String,
-    },
+    /// The rule with this index has this text in place of a network.
+    Invalid { index: usize, text: String },
+}
+
+/// An `allow` or `deny` without its position, so that the rules of two blocks can be compared.
+#[derive(PartialEq, Eq)]
+pub(super) struct AddressRule<'d> {
+    name: &'d str,
+    arguments: &'d [String],
+    /// Comparing an `Rc` to its clone does not read the networks.
+    merged: &'d Rc<Vec<String>>,
+}
+
+impl<'d> AddressRule<'d> {
+    /// Returns the rules of a block, without those of nested blocks.
+    pub(super) fn list(block: &'d [Directive]) -> Vec<Self> {
+        let directives = block.iter().filter(|directive| is_address_rule(directive));
+        directives
+            .map(|directive| Self {
+                name: &directive.name,
+                arguments: &directive.arguments,
+                merged: &directive.merged,
+            })
+            .collect()
+    }
+
+    pub(super) fn count_networks(&self) -> usize {
+        self.arguments.len() + self.merged.len()
+    }
+}
+
+impl Hash for AddressRule<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // Hashing a long list for each location would be slow.
+        (self.name, self.arguments, self.merged.len()).hash(state);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,10 +87,13 @@ pub(super) fn merge_lines(directives: &mut Vec<Directive>) {
     directives.dedup_by(|next, kept| {
         let is_merged = next.name == kept.name && has_network(next) && has_network(kept);
         if is_merged {
-            kept.arguments.append(&mut next.arguments);
+            Rc::make_mut(&mut kept.merged).append(&mut next.arguments);
         }
         is_merged
     });
+    for directive in directives {
+        merge_lines(&mut directive.block);
+    }
 }
 
 fn has_network(directive: &Directive) -> bool {
@@ -67,10 +106,15 @@ impl<'n> Nginx<'n> {
         let Some(block) = find_address_rules(scope) else {
             return;
         };
+        let directives: Vec<&Directive> = block
+            .iter()
+            .filter(|directive| is_address_rule(directive))
+            .map(Directive::mark_read)
+            .collect();
         let access = self
-            .access_by_block
-            .entry(block.as_ptr())
-            .or_insert_with(|| translate_block(block, &mut self.output));
+            .access_by_rules
+            .entry(AddressRule::list(block))
+            .or_insert_with(|| translate_rules(&directives, &mut self.output));
 
         match &*access {
             Access::Open => {}
@@ -79,26 +123,20 @@ impl<'n> Nginx<'n> {
                 close_if_proxy_passes(rule, scope, accepted);
                 rule.treatment.policies.push(policy.clone());
             }
-            Access::Invalid { position, text } => {
+            Access::Invalid { index, text } => {
                 let problem = format!("`{text}` is not an IP address range");
-                rule.close_without_fallback(position, problem);
+                rule.close_without_fallback(&directives[*index].position, problem);
             }
         }
     }
 }
 
-/// Translates a block that has `allow` or `deny`, and adds its policy to the output.
-fn translate_block(block: &[Directive], output: &mut Output) -> Access {
-    let directives: Vec<&Directive> = block
-        .iter()
-        .filter(|directive| is_address_rule(directive))
-        .map(Directive::mark_read)
-        .collect();
-
+/// Translates the `allow` and `deny` of a block, and adds their policy to the output.
+fn translate_rules(directives: &[&Directive], output: &mut Output) -> Access {
     let mut lines = Vec::new();
     // Without a final `deny all`, nginx also accepts the addresses that no `allow` lists.
     let mut denies_rest = false;
-    for directive in &directives {
+    for (index, directive) in directives.iter().enumerate() {
         let verb = if directive.name == "deny" {
             Verb::Deny
         } else {
@@ -108,10 +146,11 @@ fn translate_block(block: &[Directive], output: &mut Output) -> Access {
             denies_rest = verb == Verb::Deny;
             break;
         }
-        for text in directive.arguments.iter().filter(|text| *text != "unix:") {
+        let texts = directive.arguments.iter().chain(directive.merged.iter());
+        for text in texts.filter(|text| *text != "unix:") {
             let Ok(network) = text.parse::<Cidr>() else {
                 return Access::Invalid {
-                    position: directive.position.clone(),
+                    index,
                     text: text.clone(),
                 };
             };

@@ -1,7 +1,9 @@
 //! Files that a config includes, and the output of `nginx -T`, which contains all of them.
 
+use std::collections::{HashMap, HashSet};
+
 use super::{
-    addresses,
+    addresses::{self, AddressRule},
     directives::is_listed,
     syntax::{self, Directive},
 };
@@ -26,8 +28,10 @@ const HEADING: &str = "# configuration file ";
 const DEPTH_MAX: usize = 10;
 /// The maximum total number of directives in all files.
 const DIRECTIVES_MAX: usize = 500_000;
-/// This many arguments count as a further directive. Each server may include the same blocklist.
+/// This many arguments count as a further directive.
 const ARGUMENTS_PER_DIRECTIVE: usize = 10;
+/// The maximum total number of networks in `allow` and `deny`. Blocks with equal rules count once.
+const NETWORKS_MAX: usize = 5_000_000;
 
 /// A placeholder directive for a glob that matches no file. The files may be on another machine.
 pub(super) const MISSING: &str = "missing include";
@@ -43,9 +47,8 @@ const PROXY_PARAMS: &str =
 /// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
     let dump = split_dump(text);
-    let mut count = 0;
     let Some((main_name, main_text)) = dump.first() else {
-        return expand(syntax::parse(file, text)?, files, 0, &mut count);
+        return read_main(file, text, files);
     };
 
     // Relative includes start at the directory of the main file, which a dump lists first.
@@ -53,8 +56,24 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
         .rsplit_once('/')
         .map_or("", |(directory, _)| directory);
     let from_dump = |pattern: &str| find_in_dump(&dump, directory, pattern);
-    let directives = syntax::parse(main_name, main_text)?;
-    expand(directives, &from_dump, 0, &mut count)
+    read_main(main_name, main_text, &from_dump)
+}
+
+fn read_main(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
+    let mut expander = Expander {
+        files,
+        parsed: HashMap::new(),
+        count: 0,
+    };
+    let directives = expander.expand(parse(file, text)?, 0)?;
+    count_networks(&directives, &mut HashSet::new(), &mut 0)?;
+    Ok(directives)
+}
+
+fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
+    let mut directives = syntax::parse(file, text)?;
+    addresses::merge_lines(&mut directives);
+    Ok(directives)
 }
 
 /// Returns the files of a dump that match an `include` pattern, which is relative to `directory`.
@@ -99,50 +118,105 @@ fn split_dump(text: &str) -> Vec<(&str, String)> {
     files
 }
 
-/// Replaces each `include` with the directives of its files. `count` is the number of directives
-/// in all files so far.
-fn expand(
-    mut directives: Vec<Directive>,
-    files: &Files<'_>,
-    depth: usize,
-    count: &mut usize,
-) -> Result<Vec<Directive>, Error> {
-    addresses::merge_lines(&mut directives);
-    let mut expanded = Vec::with_capacity(directives.len());
-    for mut directive in directives {
-        *count += 1 + directive.arguments.len() / ARGUMENTS_PER_DIRECTIVE;
-        if *count > DIRECTIVES_MAX || depth > DEPTH_MAX {
-            let message =
-                "the files include too many others: does a file include itself?".to_owned();
-            return Err(Error {
-                position: directive.position,
-                message,
-            });
-        }
+/// The state of the expansion of all includes.
+struct Expander<'f> {
+    files: &'f Files<'f>,
+    /// The directives of each file that a pattern matches. Each server may include the same files.
+    parsed: HashMap<String, Vec<Vec<Directive>>>,
+    /// The number of directives in all files so far.
+    count: usize,
+}
 
-        directive.block = expand(directive.block, files, depth, count)?;
-        if directive.name != "include" {
-            expanded.push(directive);
-            continue;
-        }
-
-        let pattern = directive.first();
-        let included = files(pattern);
-        if included.is_empty() && pattern.ends_with("proxy_params") {
-            expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
-        } else if included.is_empty() && !is_listed(STOCK_FILES, file_name(pattern)) {
-            if pattern.contains('*') {
-                MISSING.clone_into(&mut directive.name);
+impl Expander<'_> {
+    /// Replaces each `include` with the directives of its files.
+    fn expand(
+        &mut self,
+        directives: Vec<Directive>,
+        depth: usize,
+    ) -> Result<Vec<Directive>, Error> {
+        let mut expanded = Vec::with_capacity(directives.len());
+        for mut directive in directives {
+            if depth > DEPTH_MAX {
+                let message = "the includes are nested too deeply: does a file include itself?";
+                return Err(Error {
+                    position: directive.position,
+                    message: message.to_owned(),
+                });
             }
-            expanded.push(directive);
+            self.count += 1 + directive.arguments.len() / ARGUMENTS_PER_DIRECTIVE;
+            if self.count > DIRECTIVES_MAX {
+                return Err(too_large(&directive));
+            }
+
+            directive.block = self.expand(directive.block, depth)?;
+            if directive.name != "include" {
+                expanded.push(directive);
+                continue;
+            }
+
+            let pattern = directive.first();
+            let included = self.parse_matching(pattern)?;
+            if included.is_empty() && pattern.ends_with("proxy_params") {
+                expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
+            } else if included.is_empty() && !is_listed(STOCK_FILES, file_name(pattern)) {
+                if pattern.contains('*') {
+                    MISSING.clone_into(&mut directive.name);
+                }
+                expanded.push(directive);
+            }
+
+            for directives in included {
+                expanded.extend(self.expand(directives, depth + 1)?);
+            }
+        }
+        Ok(expanded)
+    }
+
+    /// Returns the directives of each file that a pattern matches.
+    fn parse_matching(&mut self, pattern: &str) -> Result<Vec<Vec<Directive>>, Error> {
+        if let Some(parsed) = self.parsed.get(pattern) {
+            return Ok(parsed.clone());
         }
 
-        for IncludedFile { name, text } in included {
-            let directives = syntax::parse(&name, &text)?;
-            expanded.extend(expand(directives, files, depth + 1, count)?);
+        let mut parsed = Vec::new();
+        for IncludedFile { name, text } in (self.files)(pattern) {
+            parsed.push(parse(&name, &text)?);
         }
+        self.parsed.insert(pattern.to_owned(), parsed.clone());
+        Ok(parsed)
     }
-    Ok(expanded)
+}
+
+/// Adds the networks of a block and its nested blocks to `count`, except for rules that were `seen`
+/// before. Fails if there are too many to translate.
+fn count_networks<'d>(
+    block: &'d [Directive],
+    seen: &mut HashSet<Vec<AddressRule<'d>>>,
+    count: &mut usize,
+) -> Result<(), Error> {
+    let rules = AddressRule::list(block);
+    let networks: usize = rules.iter().map(AddressRule::count_networks).sum();
+    if seen.insert(rules) {
+        *count += networks;
+    }
+
+    for directive in block {
+        if *count > NETWORKS_MAX {
+            return Err(too_large(directive));
+        }
+        count_networks(&directive.block, seen, count)?;
+    }
+    Ok(())
+}
+
+fn too_large(directive: &Directive) -> Error {
+    let message = "the config is too large with all its includes. If many servers include a long \
+                   list, include it once in `http`. A block with its own `allow` or `deny` does \
+                   not inherit that list";
+    Error {
+        position: directive.position.clone(),
+        message: message.to_owned(),
+    }
 }
 
 fn file_name(path: &str) -> &str {
@@ -210,7 +284,36 @@ mod tests {
                 "include n:1"
             ]
         );
-        assert!(super::read("n", "include self;", &files).is_err());
+        let error = super::read("n", "include self;", &files).unwrap_err();
+        assert!(error.message.ends_with("does a file include itself?"));
+    }
+
+    /// Returns a file with a thousandth of the maximum number of networks.
+    fn blocklist(name: &str) -> Vec<IncludedFile> {
+        vec![IncludedFile {
+            name: name.to_owned(),
+            text: "deny 192.0.2.1;".repeat(NETWORKS_MAX / 1_000),
+        }]
+    }
+
+    #[test]
+    fn a_list_is_read_and_counted_once_for_all_servers_with_equal_rules() {
+        let reads = std::cell::Cell::new(0);
+        let files = |name: &str| {
+            reads.set(reads.get() + 1);
+            blocklist(name)
+        };
+        let text = "server { allow ::1; allow ::2; include list; }".repeat(1_001);
+        assert_eq!(read("n", &text, &files).unwrap().len(), 1_001);
+        assert_eq!(reads.get(), 1);
+    }
+
+    #[test]
+    fn a_list_among_too_many_different_rules_belongs_in_http() {
+        let server = |number| format!("server {{ allow ::1; allow ::{number}; include list; }}");
+        let text = Vec::from_iter((0..1_001).map(server)).concat();
+        let error = read("n", &text, &blocklist).unwrap_err();
+        assert!(error.message.contains("include it once in `http`"));
     }
 
     #[test]

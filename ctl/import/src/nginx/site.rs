@@ -8,7 +8,7 @@ mod match_end;
 mod mount;
 mod targets;
 
-use std::cell::Cell;
+use std::{cell::Cell, rc::Rc};
 
 use model::Kind;
 use serde_json::json;
@@ -81,6 +81,7 @@ pub(super) fn add_default_location(server: &mut Directive, inherited_root: Optio
     server.block.push(Directive {
         name: "location".to_owned(),
         arguments: vec!["/".to_owned()],
+        merged: Rc::default(),
         block,
         position,
         is_read: Cell::new(false),

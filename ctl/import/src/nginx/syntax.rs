@@ -1,6 +1,6 @@
 //! The syntax of nginx: directives with arguments, which end with `;` or have a block in braces.
 
-use std::{cell::Cell, iter::Peekable, str::Chars, sync::Arc};
+use std::{cell::Cell, iter::Peekable, rc::Rc, str::Chars, sync::Arc};
 
 use base::text_file::is_line_end;
 
@@ -14,6 +14,9 @@ const DEPTH_MAX: usize = 50;
 pub(super) struct Directive {
     pub(super) name: String,
     pub(super) arguments: Vec<String>,
+    /// For `allow` and `deny`, the networks of the following lines that were merged into this one.
+    /// All includes of a file share them.
+    pub(super) merged: Rc<Vec<String>>,
     pub(super) block: Vec<Directive>,
     pub(super) position: SourcePosition,
     /// True once the importer has translated or reported the directive.
@@ -35,6 +38,7 @@ impl Directive {
         Some(Self {
             name,
             arguments,
+            merged: Rc::default(),
             block: Vec::new(),
             position,
             is_read: Cell::new(false),

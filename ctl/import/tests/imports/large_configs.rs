@@ -170,13 +170,31 @@ fn assert_one_address_list(servers: usize, lines: u32) {
 
 #[test]
 fn a_long_blocklist_becomes_an_address_list() {
-    assert_one_address_list(1, 100_000);
+    assert_one_address_list(1, 1_000);
 }
 
 #[test]
-#[ignore = "reads half a million lines: run `cargo xtask test`"]
 fn many_servers_can_include_the_same_blocklist() {
-    assert_one_address_list(90, 6_000);
+    assert_one_address_list(60, 100_000);
+}
+
+#[test]
+fn only_servers_with_equal_rules_share_their_policy() {
+    let server = |host: &str, last: &str| {
+        let rules = format!("include blocked.conf; deny 192.0.2.1; deny {last};");
+        site(&rules).replace("a.example", host)
+    };
+    let servers = [
+        server("a.example", "192.0.2.7"),
+        server("b.example", "192.0.2.7"),
+        server("c.example", "192.0.2.9"),
+    ];
+    let imported = nginx(&servers.concat(), &addresses(3), &saved());
+
+    let compiled = install(&imported);
+    let policies = |url: &str| handling(&imported, &compiled, url)["policies"].clone();
+    assert_eq!(policies("http://a.example/"), policies("http://b.example/"));
+    assert_ne!(policies("http://a.example/"), policies("http://c.example/"));
 }
 
 #[test]
