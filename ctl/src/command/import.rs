@@ -255,40 +255,71 @@ impl CommonOptions {
             Format::Json => format!("{:#}\n", imported.value),
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
-        if let Some(file) = &self.credentials {
-            create_new_file(file, &imported.credentials, SCRIPT_MODE)?;
+
+        let mut files = Vec::new();
+        if let Some(path) = &self.credentials {
+            files.push(NewFile {
+                path: path.clone(),
+                text: &imported.credentials,
+                mode: SCRIPT_MODE,
+            });
         }
-        let Some(file) = &self.save else {
+        let Some(path) = &self.save else {
+            create_new_files(&files)?;
             return output::write(&document);
         };
+
         for (name, text) in &imported.files {
-            create_new_file(&file.with_file_name(name), text, DOCUMENT_MODE)?;
+            files.push(NewFile {
+                path: path.with_file_name(name),
+                text,
+                mode: DOCUMENT_MODE,
+            });
         }
-        create_new_file(file, &document, DOCUMENT_MODE)
+        files.push(NewFile {
+            path: path.clone(),
+            text: &document,
+            mode: DOCUMENT_MODE,
+        });
+        create_new_files(&files)
     }
 }
 
-/// Creates a file, or does nothing if it already has this text. Never overwrites a file, because a
-/// node may be serving it as its config.
-fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
-    if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
+/// A file that an import writes.
+struct NewFile<'t> {
+    path: PathBuf,
+    text: &'t str,
+    mode: u32,
+}
+
+/// Creates the files, except those that already have their text. Writes nothing if another file is
+/// in the way. Never overwrites a file, because a node may be serving it as its config.
+fn create_new_files(files: &[NewFile<'_>]) -> Result<(), CommandError> {
+    let mut missing = Vec::new();
+    for file in files {
+        let path = &file.path;
+        if path.is_file() && fs::read(path).is_ok_and(|old| old == file.text.as_bytes()) {
+            continue;
+        }
+        // A link is in the way even if its target is missing.
+        if path.symlink_metadata().is_ok() {
+            let text = format!("{} exists, so nothing was written", path.display());
+            let hint = "choose a new file, or remove this one first";
+            return Err(CommandError::refused(text).hint(hint));
+        }
+        missing.push(file);
     }
 
-    fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(file)
-        .and_then(|mut new| new.write_all(text.as_bytes()))
-        .map_err(|error| {
-            let error = CommandError::refused(format!("{}: {error}", file.display()));
-            if file.exists() {
-                error.hint("choose a new file, or remove this one first")
-            } else {
-                error
-            }
-        })
+    for file in missing {
+        fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(file.mode)
+            .open(&file.path)
+            .and_then(|mut new| new.write_all(file.text.as_bytes()))
+            .map_err(|error| CommandError::refused(format!("{}: {error}", file.path.display())))?;
+    }
+    Ok(())
 }
 
 /// Formats the number of imported routes, and the findings grouped by their effect.
@@ -337,18 +368,17 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn an_address_list_is_saved_beside_the_document() {
-        let folder = tempfile::tempdir().unwrap();
-        let config = folder.path().join("nginx.conf");
+    /// Imports a long blocklist to `shop.yaml` and `keys.sh` in this folder.
+    fn import_blocklist(folder: &Path) -> Result<(), CommandError> {
+        let config = folder.join("nginx.conf");
         let lines = "deny 192.0.2.1; ".repeat(1_000);
         let text = format!("server {{ {lines} location / {{ proxy_pass http://app; }} }}");
         fs::write(&config, text).unwrap();
         let command = Command::Nginx {
             common: CommonOptions {
                 file: config.display().to_string(),
-                save: Some(folder.path().join("shop.yaml")),
-                credentials: None,
+                save: Some(folder.join("shop.yaml")),
+                credentials: Some(folder.join("keys.sh")),
                 old_gateway: None,
                 whole_segments: false,
             },
@@ -357,22 +387,44 @@ mod tests {
 
         let common = command.common_options();
         let imported = command.translate(common).unwrap();
-        common.write(Format::Yaml, &imported).unwrap();
+        common.write(Format::Yaml, &imported)
+    }
+
+    #[test]
+    fn an_address_list_is_saved_beside_the_document() {
+        let folder = tempfile::tempdir().unwrap();
+        import_blocklist(folder.path()).unwrap();
         let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(read("shop.yaml").contains("shop-deny.txt"));
         assert_eq!(read("shop-deny.txt"), "192.0.2.1\n".repeat(1_000));
     }
 
     #[test]
+    fn nothing_is_written_if_any_of_the_files_exists() {
+        for name in ["keys.sh", "shop-deny.txt", "shop.yaml"] {
+            let folder = tempfile::tempdir().unwrap();
+            fs::write(folder.path().join(name), "old").unwrap();
+            let error = import_blocklist(folder.path()).unwrap_err();
+            assert!(error.to_string().contains(name), "{error}");
+            // The other file is the config of nginx.
+            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "{name}");
+        }
+    }
+
+    #[test]
     fn an_existing_file_is_never_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("imported.yaml");
-        assert_eq!(create_new_file(&file, "a", 0o600), Ok(()));
-        assert_eq!(create_new_file(&file, "a", 0o600), Ok(()));
-        assert!(
-            create_new_file(&file, "b", 0o600)
-                .is_err_and(|error| error.to_string().contains("imported.yaml"))
-        );
+        let create = |text: &str| {
+            create_new_files(&[NewFile {
+                path: file.clone(),
+                text,
+                mode: 0o600,
+            }])
+        };
+        assert_eq!(create("a"), Ok(()));
+        assert_eq!(create("a"), Ok(()));
+        assert!(create("b").is_err_and(|error| error.to_string().contains("imported.yaml")));
         assert_eq!(fs::read_to_string(&file).unwrap(), "a");
     }
 }
