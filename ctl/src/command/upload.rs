@@ -19,7 +19,7 @@ use crate::{
     command::write::unprotect_parameter,
     error::CommandError,
     input::ask_to_unprotect,
-    output::changes::describe_risks,
+    output::{self, changes::describe_risks, command_name},
 };
 
 /// The chunks of a site that a node needs.
@@ -118,14 +118,19 @@ impl DocumentChange<'_> {
         let versions = Vec::from_iter(self.files.iter().map(LocalFiles::digest));
         for (files, missing) in self.files.iter().zip(&all_missing) {
             // Even an unchanged object lacks chunks if they are damaged.
-            if missing.is_empty() && !may_change(&planned, files) {
+            let is_unchanged = !may_change(&planned, files);
+            if is_unchanged && missing.is_empty() {
                 continue;
             }
             let transfer = Transfer::for_upload(self.client, files);
-            if let Err(error) = interruptible(Box::pin(transfer.upload(missing, &versions))).await {
-                // If this fails too, the cluster ends the idle upload by itself.
-                let _ = interruptible(Box::pin(transfer.abort())).await;
-                return Err(transfer.explain(error));
+            match interruptible(Box::pin(transfer.upload(missing, &versions))).await {
+                Ok(chunks) if is_unchanged && chunks > 0 => report_repair(files),
+                Ok(_) => {}
+                Err(error) => {
+                    // If this fails too, the cluster ends the idle upload by itself.
+                    let _ = interruptible(Box::pin(transfer.abort())).await;
+                    return Err(transfer.explain(error));
+                }
             }
         }
 
@@ -148,6 +153,15 @@ fn may_change(planned: &WriteResult, files: &LocalFiles) -> bool {
     let mut steps = planned.steps.iter();
     planned.steps.len() < planned.counts.total()
         || steps.any(|step| step.kind == files.kind && step.name == files.name)
+}
+
+/// Reports an upload that the result of the write does not show.
+fn report_repair(files: &LocalFiles) {
+    output::note(&format!(
+        "Repaired {} {}: its damaged files were uploaded again. That needs no new revision.",
+        command_name(files.kind),
+        files.name
+    ));
 }
 
 /// Fails if the user presses Ctrl-C during `work`. After the first call, that signal no longer ends

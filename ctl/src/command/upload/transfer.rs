@@ -87,12 +87,12 @@ impl<'a> Transfer<'a> {
     }
 
     /// Uploads the missing chunks. `described` are the chunks from [`Self::describe`]. None of the
-    /// change's `versions` makes room for the upload.
+    /// change's `versions` makes room for the upload. Returns the number of uploaded chunks.
     pub(super) async fn upload(
         &self,
         described: &BTreeSet<Digest>,
         versions: &[Digest],
-    ) -> Result<(), CommandError> {
+    ) -> Result<usize, CommandError> {
         let digest = self.files.digest();
         let alongside = Vec::from_iter(versions.iter().copied().filter(|other| *other != digest));
         let begin = BeginUpload {
@@ -115,7 +115,7 @@ impl<'a> Transfer<'a> {
             self.call(&begin, &request).await?;
             match self.send_and_finish(&chunks, &request).await {
                 Err(error) if error.exit == CONFLICT && restarts < RESTARTS_MAX => restarts += 1,
-                result => return result,
+                result => return result.map(|()| chunks.len()),
             }
 
             // A part of the list that the cluster has no longer proves that it has the files.
