@@ -10,6 +10,7 @@
 
 mod backups;
 mod canaries;
+mod causes;
 mod certificates;
 mod clocks;
 mod cluster;

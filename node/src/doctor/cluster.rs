@@ -16,7 +16,7 @@ use model::{
 use raft::Past;
 
 use super::{
-    CheckReport, Examine, list_names,
+    CheckReport, Examine, causes, list_names,
     settings::compare,
     teams::{self, Authorship},
 };
@@ -53,6 +53,9 @@ pub(crate) async fn report(
     let is_undone =
         |revision| past.is_undone(revision) || blame::is_reverted_by_guard(&past, revision);
     for problem in &mut problems {
+        causes::mention(problem, is_undone, |revision| {
+            past.history.can_undo(revision)
+        });
         withdraw_revert(problem, is_undone);
     }
     complete_reverts(node, &past, visibility, &mut problems).await;

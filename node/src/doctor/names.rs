@@ -102,7 +102,7 @@ fn find_failing_names(compiled: &CompiledConfig) -> BTreeMap<String, Vec<NameUsa
     by_subject
 }
 
-/// Returns the problem of one subject, with its routes and the revision that has caused it.
+/// Returns the problem of one subject, with its routes and the revisions that have caused it.
 fn diagnose(
     subject: &str,
     uses: &[NameUsage<'_>],
@@ -128,16 +128,16 @@ fn diagnose(
     let routes = dependents.routes(&degraded_upstreams, &[]);
     // A revision is only blamed for a name that a single upstream uses, and that has never
     // resolved.
-    let culprit = match uses {
+    let culprits = match uses {
         [NameUsage { upstream, name, .. }]
             if !name.has_addresses && !matches!(name.failure, LookupFailure::Server(_)) =>
         {
             revisions.find_by_name(upstream, &name.name, &routes)
         }
-        _ => None,
+        _ => Vec::new(),
     };
     let problem = describe(subject, uses, is_harmful)?;
-    Some(blame(FoundProblem { routes, ..problem }, culprit))
+    Some(blame(FoundProblem { routes, ..problem }, culprits))
 }
 
 /// Returns the number of recent errors by upstream.

@@ -1,21 +1,23 @@
-//! Finds the revision that has introduced a failure.
+//! Finds the revisions that have introduced a failure.
 //!
-//! Closeness in time is not enough. The revision must have changed the failing part, and that part
-//! must not have worked since.
+//! Closeness in time is not enough. A revision must have changed the failing part, and that part
+//! must not have worked since. Later edits of the same object don't hide it.
 //!
 //! `crate::blame` starts from a revision and from harm in the traffic statistics. This module
 //! starts from a failing target or provider, which may have no traffic, and compares the times of
 //! its last success and first failure. So the two have different rules.
 
-use std::time::Duration;
+mod edits;
+#[cfg(test)]
+mod tests;
 
-use base::clock::Timestamp;
-use gateway_proxy::{FailingTarget, Gateway, TargetFault};
-use model::{Kind, Name, Revision, Route, Upstream, api::FoundProblem};
-use raft::Past;
-use serde::de::DeserializeOwned;
+use std::{collections::BTreeMap, time::Duration};
 
-use super::{CheckContext, dependents::calls};
+use gateway_proxy::{FailingTarget, TargetFault};
+use model::{Kind, Name, Policy, Revision, Route, Upstream, api::FoundProblem};
+
+use self::edits::{Edit, EditLog};
+use super::{CheckContext, causes, dependents::calls};
 
 /// A failure that begins later than this after a revision has another cause.
 const ONSET_MAX: Duration = Duration::from_secs(600);
@@ -33,39 +35,36 @@ pub(super) struct Culprit {
     action: String,
 }
 
-/// Adds the revision, if there is one, and the advice to revert it.
-pub(super) fn blame(mut problem: FoundProblem, culprit: Option<Culprit>) -> FoundProblem {
-    if let Some(Culprit { revision, action }) = culprit {
-        problem.advise_revert(&format!(". Revision {revision} {action}: "), revision);
+/// Adds the advice to revert the newest culprit, and lists the others as further causes.
+pub(super) fn blame(
+    mut problem: FoundProblem,
+    culprits: impl IntoIterator<Item = Culprit>,
+) -> FoundProblem {
+    let culprits: Vec<Culprit> = culprits.into_iter().collect();
+    let newest = culprits.iter().max_by_key(|culprit| culprit.revision);
+    if let Some(Culprit { revision, action }) = newest {
+        problem.advise_revert(&format!(". Revision {revision} {action}: "), *revision);
     }
+    causes::add(
+        &mut problem,
+        culprits.iter().map(|culprit| culprit.revision),
+    );
     problem
 }
 
-/// Searches the revisions since the start of this process. For older ones, the process doesn't know
-/// whether the failing part has worked afterwards.
+/// Searches the edits of the objects that a failure involves.
 pub(super) struct Revisions {
-    past: Past,
-    started_ms: u64,
-    now_ms: u64,
+    log: EditLog,
 }
 
 impl Revisions {
     pub(super) fn new(context: &CheckContext<'_>) -> Self {
-        // Without a gateway, all revisions count as older than the start, so none is blamed.
-        let started_s = context
-            .node
-            .with_gateway(Gateway::started_at)
-            .map_or(u64::MAX, Timestamp::as_secs);
-        let past = context.cluster.consensus.past();
-        let now_ms = context.now_ms;
         Self {
-            past,
-            started_ms: started_s.saturating_mul(1_000),
-            now_ms,
+            log: EditLog::new(context),
         }
     }
 
-    /// Returns the revision after which all these targets fail. `is_upstream_down` says that the
+    /// Returns the revisions after which all these targets fail. `is_upstream_down` says that the
     /// upstream has no other target. `routes` are the routes that depend on the upstream.
     pub(super) fn find_by_targets(
         &self,
@@ -73,46 +72,41 @@ impl Revisions {
         failing: &[FailingTarget],
         is_upstream_down: bool,
         routes: &[Name],
-    ) -> Option<Culprit> {
-        if let Some(culprit) = self.find_by_upstream_change(upstream, failing) {
-            return Some(culprit);
-        }
-        if !is_upstream_down {
-            return None;
-        }
+    ) -> Vec<Culprit> {
+        let onset_age = |target: &FailingTarget| target.failing_for + ONSET_MAX;
+        let age_max = failing.iter().map(onset_age).max().unwrap_or_default();
+        let edits = self.log.edits(Kind::Upstream, upstream, age_max);
+        let mut culprits = find_harmful_edits(&edits, failing);
 
-        let culprit = self.find_by_route_move(upstream, routes)?;
-        let age = self.age(culprit.revision)?;
-        // The target has not worked since the revision, and began to fail at most `ONSET_MAX` after
-        // it.
-        let has_failed_since = |target: &FailingTarget| {
-            target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
-        };
-        failing.iter().all(has_failed_since).then_some(culprit)
+        if is_upstream_down {
+            // No target has worked since a move, and each began to fail at most `ONSET_MAX` after
+            // it.
+            let ages = failing.iter().filter_map(|target| target.worked_ago);
+            let ages = ages.chain(failing.iter().map(onset_age));
+            let age_max = ages.min().unwrap_or_default();
+            self.add_moves(&mut culprits, upstream, routes, age_max);
+        }
+        culprits
     }
 
-    /// Returns the revision that has led `routes` to a DNS name that has never had an address.
+    /// Returns the revisions that have led `routes` to a DNS name that has never had an address.
     pub(super) fn find_by_name(
         &self,
         upstream: &Name,
         name: &str,
         routes: &[Name],
-    ) -> Option<Culprit> {
-        let revision = self.past.config.upstreams.get(upstream)?.changed;
-        let before: Option<Upstream> = self.version_before(revision, Kind::Upstream, upstream);
-        let is_new_name = before.is_some_and(|before| {
-            !before
-                .targets
-                .iter()
-                .any(|target| has_name(&target.label(), name))
+    ) -> Vec<Culprit> {
+        let edits = self.log.edits(Kind::Upstream, upstream, Duration::MAX);
+        let added = find_start(&edits, |spec: &Upstream| {
+            let mut targets = spec.targets.iter();
+            targets.any(|target| has_name(&target.label(), name))
         });
-        if is_new_name {
-            return Some(Culprit {
-                revision,
-                action: "added this name".to_owned(),
-            });
-        }
-        self.find_by_route_move(upstream, routes)
+        let mut culprits = Vec::from_iter(added.map(|revision| Culprit {
+            revision,
+            action: "added this name".to_owned(),
+        }));
+        self.add_moves(&mut culprits, upstream, routes, Duration::MAX);
+        culprits
     }
 
     /// Returns the revision that gave a policy the settings with which its provider has never
@@ -122,98 +116,110 @@ impl Revisions {
         policy: &Name,
         never_answered_for: Duration,
     ) -> Option<Culprit> {
-        let revision = self.past.config.policies.get(policy)?.changed;
-        let is_first_use = self.age(revision)?.abs_diff(never_answered_for) <= FIRST_USE_MAX;
-        let before: Option<model::Policy> = self.version_before(revision, Kind::Policy, policy);
+        let age_max = never_answered_for + FIRST_USE_MAX;
+        let edits = self.log.edits(Kind::Policy, policy, age_max);
+        let revision = find_first_use(&edits, never_answered_for)?;
         let action = format!("changed the provider of policy {policy}");
-        (is_first_use && before.is_some()).then_some(Culprit { revision, action })
+        Some(Culprit { revision, action })
     }
 
-    /// Returns the last revision of the upstream, if it explains the failure of each target.
-    fn find_by_upstream_change(
+    /// Adds the revisions that have moved any of `routes` to the upstream, at most `age_max` ago.
+    fn add_moves(
         &self,
+        culprits: &mut Vec<Culprit>,
         upstream: &Name,
-        failing: &[FailingTarget],
-    ) -> Option<Culprit> {
-        let entry = self.past.config.upstreams.get(upstream)?;
-        let revision = entry.changed;
-        let age = self.age(revision)?;
-        let before: Upstream = self.version_before(revision, Kind::Upstream, upstream)?;
-        let actions: Option<Vec<&str>> = failing
+        routes: &[Name],
+        age_max: Duration,
+    ) {
+        let histories = routes
             .iter()
-            .map(|target| find_harm(&before, &entry.spec, target, age))
-            .collect();
-        let action = match *actions?.first()? {
-            ADDED_TARGET if failing.len() > 1 => "added these targets",
-            action => action,
+            .map(|route| (route, self.log.edits(Kind::Route, route, age_max)));
+        let broken_in = culprits.iter().map(|culprit| culprit.revision).max();
+        culprits.extend(find_moves(histories, upstream, broken_in));
+    }
+}
+
+/// Returns the revision since which an object has had a property without interruption.
+fn find_start<T>(edits: &[Edit<T>], has_property: impl Fn(&T) -> bool) -> Option<Revision> {
+    edits
+        .iter()
+        .take_while(|edit| has_property(&edit.after))
+        .find(|edit| !has_property(&edit.before))
+        .map(|edit| edit.revision)
+}
+
+/// Returns the revisions that have moved routes to the upstream. If the revision `broken_in` has
+/// broken the upstream, only later moves count.
+fn find_moves<'r>(
+    histories: impl IntoIterator<Item = (&'r Name, Vec<Edit<Route>>)>,
+    upstream: &Name,
+    broken_in: Option<Revision>,
+) -> Vec<Culprit> {
+    let mut moved = BTreeMap::<Revision, Vec<&Name>>::new();
+    for (route, edits) in histories {
+        if let Some(revision) = find_start(&edits, |spec| calls(spec, upstream))
+            && Some(revision) > broken_in
+        {
+            moved.entry(revision).or_default().push(route);
+        }
+    }
+
+    let culprits = moved.into_iter().map(|(revision, routes)| {
+        let action = match routes.as_slice() {
+            [route] => format!("moved route {route} there"),
+            _ => format!("moved {} routes there", routes.len()),
         };
-        Some(Culprit {
-            revision,
-            action: action.to_owned(),
-        })
-    }
+        Culprit { revision, action }
+    });
+    culprits.collect()
+}
 
-    /// Returns the revision before which none of `routes` used the upstream.
-    fn find_by_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
-        let first = routes.first()?;
-        let revision = self.past.config.routes.get(first)?.changed;
-        if !self.can_be_culprit(revision) {
-            return None;
-        }
-        let changes = self.past.changes_of(revision).ok()?;
+/// Returns the edit of a policy that is closest to the first use of its provider. An edit that
+/// keeps the provider does not start it again.
+fn find_first_use(edits: &[Edit<Policy>], used_for: Duration) -> Option<Revision> {
+    edits
+        .iter()
+        .filter(|edit| edit.age.abs_diff(used_for) <= FIRST_USE_MAX)
+        .min_by_key(|edit| edit.age.abs_diff(used_for))
+        .map(|edit| edit.revision)
+}
 
-        let moved = changes.iter().filter(|change| {
-            if change.kind != Kind::Route {
-                return false;
-            }
-            let old: Option<Route> = change
-                .before
-                .as_ref()
-                .and_then(|old| serde_json::from_slice(&old.doc).ok());
-            let new = self.past.config.routes.get(&change.name);
-            old.is_some_and(|old| !calls(&old, upstream))
-                && new.is_some_and(|new| calls(&new.spec, upstream))
-        });
-        let action = match routes.len() {
-            1 => format!("moved route {first} there"),
-            count => format!("moved {count} routes there"),
+/// Returns the edits of an upstream that have made targets fail, if they explain each target.
+fn find_harmful_edits(edits: &[Edit<Upstream>], failing: &[FailingTarget]) -> Vec<Culprit> {
+    let mut harms = BTreeMap::<Revision, Vec<&str>>::new();
+    for target in failing {
+        let Some((revision, action)) = find_harmful_edit(edits, target) else {
+            return Vec::new();
         };
-        (moved.count() == routes.len()).then_some(Culprit { revision, action })
+        harms.entry(revision).or_default().push(action);
     }
 
-    fn can_be_culprit(&self, revision: Revision) -> bool {
-        self.age(revision).is_some()
-    }
+    let culprits = harms.into_iter().filter_map(|(revision, actions)| {
+        let added = actions.iter().filter(|action| **action == ADDED_TARGET);
+        let action = match *actions.first()? {
+            ADDED_TARGET if failing.len() > 1 => match added.count() {
+                count if count == failing.len() => "added these targets".to_owned(),
+                count => format!("added {count} of these targets"),
+            },
+            action => action.to_owned(),
+        };
+        Some(Culprit { revision, action })
+    });
+    culprits.collect()
+}
 
-    /// Returns the age of a revision, or `None` if the revision can't be a culprit.
-    fn age(&self, revision: Revision) -> Option<Duration> {
-        let event = self.past.history.event_of(revision)?;
-        // The advice for a culprit is to revert it, which is refused for the revision of a
-        // controller.
-        if event.is_by_controller() || event.at_ms < self.started_ms {
-            return None;
-        }
-        let age_ms = self.now_ms.saturating_sub(event.at_ms);
-        Some(Duration::from_millis(age_ms))
-    }
-
-    /// Returns the version of an object before the revision. Returns `None` if the revision has
-    /// created the object, or can't be a culprit.
-    fn version_before<T: DeserializeOwned>(
-        &self,
-        revision: Revision,
-        kind: Kind,
-        name: &Name,
-    ) -> Option<T> {
-        if !self.can_be_culprit(revision) {
-            return None;
-        }
-        let changes = self.past.changes_of(revision).ok()?;
-        let change = changes
-            .iter()
-            .find(|change| change.kind == kind && change.name == *name)?;
-        serde_json::from_slice(&change.before.as_ref()?.doc).ok()
-    }
+/// Returns the revision and the action of the newest edit that explains the failure of a target,
+/// and is still in effect.
+fn find_harmful_edit(
+    edits: &[Edit<Upstream>],
+    target: &FailingTarget,
+) -> Option<(Revision, &'static str)> {
+    let current = &edits.first()?.after;
+    edits.iter().find_map(|edit| {
+        let action = find_harm(&edit.before, &edit.after, target, edit.age)?;
+        let is_in_effect = find_harm(&edit.before, current, target, edit.age) == Some(action);
+        is_in_effect.then_some((edit.revision, action))
+    })
 }
 
 /// True if the address of a target has this DNS name.
@@ -241,12 +247,13 @@ fn find_harm(
         return None;
     }
 
-    let was_in_use = before
-        .targets
-        .iter()
-        .any(|old| old.label() == target.address() && old.weight > 0);
-    if !was_in_use {
-        return target.worked_ago.is_none().then_some(ADDED_TARGET);
+    let uses_target = |spec: &Upstream| {
+        let mut targets = spec.targets.iter();
+        targets.any(|listed| listed.label() == target.address() && listed.weight > 0)
+    };
+    if !uses_target(before) {
+        let is_added = uses_target(after) && target.worked_ago.is_none();
+        return is_added.then_some(ADDED_TARGET);
     }
 
     let has_new_protocol = before.tls != after.tls
@@ -270,65 +277,5 @@ fn find_harm(
             Some("changed what counts as a failure")
         }
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    #[test]
-    fn a_change_is_blamed_only_for_a_failure_that_it_can_cause() {
-        let upstream = |address: &str, more: Value| -> Upstream {
-            let mut spec = more;
-            spec["targets"] = json!([{"address": address}]);
-            serde_json::from_value(spec).unwrap()
-        };
-        let harm =
-            |before: &Upstream, after: &Upstream, fault, failing_s, worked_s: Option<u64>| {
-                let target = FailingTarget {
-                    label: "web:80/10.0.0.1:80".into(),
-                    fault,
-                    error: String::new(),
-                    is_unhealthy: true,
-                    fails_requests: false,
-                    failing_for: Duration::from_secs(failing_s),
-                    failed_ago: None,
-                    worked_ago: worked_s.map(Duration::from_secs),
-                };
-                find_harm(before, after, &target, Duration::from_secs(60))
-            };
-        let plain = upstream("web:80", json!({}));
-        let other = upstream("web:81", json!({}));
-        let checked = upstream(
-            "web:80",
-            json!({"health": {"active": {"http": {"path": "/"}}}}),
-        );
-        let tls = upstream("web:80", json!({"tls": {}}));
-        assert_eq!(
-            harm(&other, &plain, TargetFault::Unreachable, 59, None),
-            Some(ADDED_TARGET)
-        );
-        assert_eq!(
-            harm(&other, &plain, TargetFault::Unreachable, 20, Some(21)),
-            None,
-            "it worked at first"
-        );
-        assert_eq!(
-            harm(&plain, &checked, TargetFault::Unreachable, 59, None),
-            None
-        );
-        assert_eq!(
-            harm(&plain, &checked, TargetFault::Response, 59, None),
-            Some("changed the health check")
-        );
-        assert_eq!(
-            harm(&plain, &checked, TargetFault::Response, 90, None),
-            None,
-            "it failed before"
-        );
-        assert!(harm(&plain, &tls, TargetFault::Handshake, 59, Some(61)).is_some());
     }
 }

@@ -119,7 +119,7 @@ fn find_outage<'p>(compiled: &CompiledConfig, name: &'p Name) -> Option<Outage<'
     })
 }
 
-/// Returns the problem of an outage, with its routes and the revision that has caused it.
+/// Returns the problem of an outage, with its routes and the revisions that have caused it.
 fn diagnose(
     context: &CheckContext<'_>,
     outage: &Outage<'_>,
@@ -132,9 +132,10 @@ fn diagnose(
 
     // A revision is not to blame if service discovery has changed the targets since.
     let past = context.cluster.consensus.past();
-    let culprit = revisions
-        .find_by_targets(upstream, &outage.failing, outage.is_total(), &routes)
-        .filter(|culprit| !have_targets_changed(context.node, &past, upstream, culprit.revision));
+    let mut culprits =
+        revisions.find_by_targets(upstream, &outage.failing, outage.is_total(), &routes);
+    culprits
+        .retain(|culprit| !have_targets_changed(context.node, &past, upstream, culprit.revision));
 
     let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
     let problem = FoundProblem {
@@ -142,7 +143,7 @@ fn diagnose(
         since_ms: context.now_ms.saturating_sub(age_ms),
         ..outage.describe(is_used)
     };
-    blame(problem, culprit)
+    blame(problem, culprits)
 }
 
 /// True if the target is an old, dead address of a name that can't be resolved. The name is the

@@ -15,7 +15,7 @@ use model::{
 };
 use raft::Past;
 
-use super::list_names;
+use super::{causes, list_names};
 use crate::blame::change_of;
 
 /// How a revision relates to a team.
@@ -79,6 +79,8 @@ pub(super) fn restrict(
     let own_revision = problem
         .revision
         .filter(|revision| authorship(*revision) != Authorship::Foreign);
+    let mut own_causes = causes::further(&problem);
+    own_causes.retain(|revision| authorship(*revision) != Authorship::Foreign);
     let is_own = own_revision == problem.revision
         && problem
             .routes
@@ -90,6 +92,7 @@ pub(super) fn restrict(
         problem
             .involves
             .retain(|object| is_own_object(object, visibility));
+        causes::add(&mut problem, own_causes);
         return Some(problem);
     }
 
@@ -99,7 +102,9 @@ pub(super) fn restrict(
     let mut summary = if problem.routes.is_empty() {
         summarize_cluster_fault(&problem)?
     } else {
-        summarize_routes(&problem, own_revision)
+        let mut summary = summarize_routes(&problem, own_revision);
+        causes::add(&mut summary, own_causes);
+        summary
     };
     summary.severity = problem.severity;
     summary.since_ms = problem.since_ms;

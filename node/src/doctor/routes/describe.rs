@@ -16,7 +16,7 @@ use traffic::{Failure, Harm, Symptom};
 use verdict::{Change, describe_effect, describe_symptom, percent};
 
 use super::{Incident, Incidents, steps::has_failed_steps};
-use crate::doctor::list_names;
+use crate::doctor::{causes, list_names};
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
@@ -197,17 +197,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         None => describe_unexplained(example, route, consumer, &rise),
     };
 
-    // Timing is weak evidence. Only use it if the check of a broken dependency has no explanation.
-    let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
-    if let Some(change) = &example.change
-        && change.can_revert
-        && !is_explained
-    {
-        if example.dependency.is_some() {
-            problem.what += &format!(", just after {}", name_revision(change));
-        }
-        problem.advise_revert(". To undo it: ", change.revision);
-    }
+    add_blame(&mut problem, incidents, example.dependency.is_some());
 
     if example.is_from_canary {
         problem.next += &format!(
@@ -235,6 +225,37 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         consumer: consumer.and_then(|name| Name::new(name).ok()),
         ..problem
     })
+}
+
+/// Adds the revisions that the incidents blame. `is_dependency` says that the problem is from
+/// another check, whose text does not name them.
+fn add_blame(problem: &mut FoundProblem, incidents: &[&Incident], is_dependency: bool) {
+    // If that check has found a revision, a harmless edit may only have come at the same time. Then
+    // a change must have led the requests to the failure.
+    let is_explained = problem.revision.is_some();
+    let mut changes: Vec<&Change> = Vec::new();
+    for incident in incidents {
+        let Some(change) = incident.change.as_deref() else {
+            continue;
+        };
+        let mut routes = incident.group.all_routes();
+        let has_led_there = incident.harm().failure.is_unreachable
+            || routes.any(|route| change.moves.sources_of(route).next().is_some());
+        if !is_explained || has_led_there {
+            changes.push(change);
+        }
+    }
+
+    let revertible = changes.iter().filter(|change| change.can_revert);
+    if !is_explained && let Some(newest) = revertible.max_by_key(|change| change.revision) {
+        if is_dependency {
+            problem.what += &format!(", just after {}", name_revision(newest));
+        }
+        problem.advise_revert(". To undo it: ", newest.revision);
+    }
+    if is_dependency {
+        causes::add(problem, changes.iter().map(|change| change.revision));
+    }
 }
 
 /// True if the incident concerns a receiver, whose requests another incident counts too.

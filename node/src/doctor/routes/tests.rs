@@ -1,6 +1,7 @@
 use model::{
     Kind, NodeId, Op,
-    api::{FoundProblem, Impact, ProblemKind, Severity},
+    api::{FoundProblem, Impact, ProblemKind, ProblemSubject, Severity},
+    event::Action,
 };
 use traffic::{Failure, NONE, Record, Recorder, Regression};
 use verdict::{NodeTraffic, RouteGroup};
@@ -229,7 +230,7 @@ fn a_bypass_explains_no_errors_and_keeps_both_of_its_routes() {
         since_ms: SINCE_S * 1_000,
         ..FoundProblem::new(
             ProblemKind::RouteBypassed,
-            model::api::ProblemSubject::object(model::Kind::Route, "pay.a"),
+            ProblemSubject::object(Kind::Route, "pay.a"),
             "",
             "",
             "",
@@ -240,4 +241,53 @@ fn a_bypass_explains_no_errors_and_keeps_both_of_its_routes() {
     let kinds: Vec<ProblemKind> = found.iter().map(|problem| problem.problem).collect();
     assert_eq!(kinds, [ProblemKind::RouteBypassed, ProblemKind::ErrorsUp]);
     assert_eq!(found[0].routes, routes);
+}
+
+/// Returns the outage that absorbs three incidents, which blame the revisions 24, 27 and 25.
+/// `found_by_check` is the revision that the outage already has.
+fn absorb_incidents(found_by_check: Option<Revision>, is_unreachable: bool) -> FoundProblem {
+    let routes = [("a", 24), ("b", 27), ("c", 25)];
+    let incidents = routes.map(|(route, revision)| {
+        let event = Event {
+            number: revision,
+            at_ms: 0,
+            author: "ann".to_owned(),
+            action: Action::of_cluster("POST /v1/apply", String::new()),
+            objects: Vec::new(),
+            objects_total: 0,
+            revision: Some(Revision(revision)),
+        };
+        let traffic = answers(&[(1, route, &series([100, 0, 0], [100, 100, 0]))]);
+        let mut incident = open_incident(group(&[route]), &traffic);
+        incident.change = Change::new(&event, Vec::new(), true, &Config::default()).map(Arc::new);
+        incident.regression.harm.failure.is_unreachable = is_unreachable;
+        incident
+    });
+
+    let about = ProblemSubject::object(Kind::Upstream, "dead");
+    let mut found = vec![FoundProblem {
+        routes: routes.map(|(route, _)| Name::new(route).unwrap()).into(),
+        revision: found_by_check,
+        ..FoundProblem::new(ProblemKind::TargetsOut, about, "", "", "").critical()
+    }];
+    add_problems(&mut Incidents(incidents.into()), &mut found);
+    assert_eq!(found.len(), 1, "{found:?}");
+    found.remove(0)
+}
+
+#[test]
+fn an_outage_keeps_the_revisions_that_its_incidents_blame() {
+    for found_by_check in [None, Some(Revision(27))] {
+        let outage = absorb_incidents(found_by_check, true);
+        assert_eq!(outage.revision, Some(Revision(27)));
+        let further = crate::doctor::causes::further(&outage);
+        assert_eq!(further, [Revision(25), Revision(24)]);
+    }
+}
+
+#[test]
+fn timing_alone_adds_no_cause_to_an_explained_outage() {
+    let outage = absorb_incidents(Some(Revision(23)), false);
+    assert_eq!(outage.revision, Some(Revision(23)));
+    assert!(outage.involves.is_empty(), "{outage:?}");
 }

@@ -275,3 +275,12 @@ fn a_team_gets_the_same_from_a_member_of_0_4_0() {
         assert_eq!(show(&theirs), show(&ours));
     }
 }
+
+#[test]
+fn a_team_gets_only_its_own_further_causes() {
+    for name in ["pay.cards", "shared"] {
+        let mut outage = problem(ProblemKind::TargetsOut, upstream(name), &["pay.a"]);
+        causes::add(&mut outage, [OWN, FOREIGN]);
+        assert_eq!(show(&outage).unwrap().involves, [change(OWN)]);
+    }
+}
