@@ -29,6 +29,7 @@ pub(crate) enum Command {
 Examples:
   gwctl site set docs ./public
   gwctl site set shop dist --fallback /index.html --assets /assets
+  gwctl site set shop dist --staging shop-next
   gwctl site set shop dist --guard 5m")]
     Set(Box<Set>),
     /// Show a site, or write its files into a folder.
@@ -75,6 +76,10 @@ pub(crate) struct Set {
     /// How long the assets of earlier versions are still served; 7d by default.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     keep: Option<Duration>,
+    /// Site in which releases are tried first. Its files may be published here without a
+    /// confirmation. `--staging=` removes it.
+    #[arg(long, value_name = "NAME")]
+    staging: Option<String>,
     #[command(flatten)]
     options: files::SetOptions,
 }
@@ -94,10 +99,14 @@ impl Set {
 
     /// Applies the options to `spec`, and keeps all other fields.
     fn change(&self, spec: &mut Value) {
-        for (name, option) in [("fallback", &self.fallback), ("assets", &self.assets)] {
+        for (name, option) in [
+            ("fallback", &self.fallback),
+            ("assets", &self.assets),
+            ("staging", &self.staging),
+        ] {
             match option.as_deref() {
                 Some("") => field::drop_field(spec, name),
-                path => field::put_option(spec, &[name], path),
+                text => field::put_option(spec, &[name], text),
             }
         }
         // A site without assets has nothing to keep.

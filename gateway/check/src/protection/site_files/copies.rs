@@ -18,10 +18,9 @@ use gateway_routes::{
 use model::{
     Name,
     api::{LossCause, Unprotected},
-    files::{Contents, Digest, Holder},
+    files::{Digest, Holder},
 };
 
-use self::promotions::Promotions;
 use super::way::{self, STEPS_PER_VISIT, Visit, Way};
 use crate::{
     protection::losses::{self, View},
@@ -38,7 +37,7 @@ const DOCUMENT_EXTENSIONS: [&str; 17] = [
 struct ServedSite<'p> {
     name: &'p Name,
     digest: Option<Digest>,
-    contents: &'p Contents,
+    staging: Option<&'p Name>,
     compiled: Arc<CompiledSite>,
     ways: Vec<Way<'p>>,
     /// True if a fixed refusal on one of its hosts may protect some of its files.
@@ -83,7 +82,6 @@ struct Signature<'s> {
 struct Comparison<'c> {
     /// The sites that the change may open.
     selected: &'c BTreeSet<&'c Name>,
-    promotions: Promotions<'c>,
     search: &'c Search<'c>,
 }
 
@@ -98,7 +96,10 @@ pub(super) fn find<'p>(
     sites.extend(list_sites(new, &holders, false));
 
     let search = Search::new(&[config], new.compiled.routes.len());
-    let comparison = Comparison::new(&sites, selected, &search);
+    let comparison = Comparison {
+        selected,
+        search: &search,
+    };
     let mut compared = BTreeSet::new();
     let mut found = BTreeMap::new();
     for group in comparison.list_groups(&sites) {
@@ -133,10 +134,11 @@ fn list_sites<'p>(
             let ways = way::list_ways(view, &routes, name);
             let mut hosts = refusing_hosts.iter();
             let has_refusals = hosts.any(|host| ways.iter().any(|way| way.is_on_host(host)));
+            let entry = config.sites.get(name);
             sites.push(ServedSite {
                 name,
-                digest: config.sites.get(name).and_then(|entry| entry.spec.digest),
-                contents: &config.contents,
+                digest: entry.and_then(|entry| entry.spec.digest),
+                staging: entry.and_then(|entry| entry.spec.staging.as_ref()),
                 compiled,
                 ways,
                 has_refusals,
@@ -206,19 +208,7 @@ impl<'s> Location<'s, '_> {
     }
 }
 
-impl<'c> Comparison<'c> {
-    fn new(
-        sites: &'c [ServedSite<'c>],
-        selected: &'c BTreeSet<&'c Name>,
-        search: &'c Search<'c>,
-    ) -> Self {
-        Self {
-            selected,
-            promotions: Promotions::new(sites, search),
-            search,
-        }
-    }
-
+impl Comparison<'_> {
     fn may_open(&self, site: &ServedSite<'_>) -> bool {
         !site.is_old && self.selected.contains(site.name)
     }
@@ -338,7 +328,13 @@ impl<'c> Comparison<'c> {
         let source = sources.iter().find(|source| {
             !source.visit.is_substitute && source.location.may_be_source_of(open.location)
         })?;
-        if !self.avoids_all(open, sources) || self.promotions.is_promotion(source, open) {
+        if !self.avoids_all(open, sources) {
+            return None;
+        }
+        let from = source.location.site;
+        let to = open.location.site;
+        let may_promote = from.name != to.name && promotions::may_promote(from, sources, open);
+        if may_promote && to.staging == Some(from.name) {
             return None;
         }
 
@@ -347,15 +343,22 @@ impl<'c> Comparison<'c> {
             "route {} serves /{} of site {}, which is a copy of /{} of site {}, so {}",
             loss.to,
             open.location.file.path,
-            open.location.site.name,
+            to.name,
             source.location.file.path,
-            source.location.site.name,
+            from.name,
             source.visit.describe_bypass(&open.visit)
         );
-        let advice = format!(
+        let mut advice = format!(
             "protect the copy on route {} too, or leave it out of the site",
             loss.to
         );
+        if may_promote {
+            advice += &format!(
+                ". Or, if site {0} is the staging site of {1}, give site {1} `staging: {0}`, or \
+                 add `--staging {0}` to `gwctl site set`",
+                from.name, to.name
+            );
+        }
         Some(loss.explained(LossCause::Bypass, message, &advice))
     }
 

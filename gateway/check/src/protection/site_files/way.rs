@@ -387,20 +387,6 @@ impl<'w, 'p> Visit<'w, 'p> {
                 .is_some()
     }
 
-    /// True if `open` lacks only filters of this request, and `other` has these filters too. A
-    /// filter, such as a deny list, leaves a file public.
-    pub(super) fn loses_only_filters_of(
-        &self,
-        other: &Visit<'_, '_>,
-        open: &Visit<'_, '_>,
-    ) -> bool {
-        let is_shared = |policy: &Name| other.matched.policies().any(|own| own == policy);
-        let loss = self.loss(open);
-        loss.is_some_and(|loss| {
-            loss.kind == LossKind::Policy && loss.policies.iter().all(is_shared)
-        }) && !self.restricts_access_beyond(open)
-    }
-
     /// Says that `open` avoids the protection of this request.
     pub(super) fn describe_bypass(&self, open: &Visit<'_, '_>) -> String {
         format!(

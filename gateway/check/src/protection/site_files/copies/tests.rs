@@ -47,7 +47,10 @@ fn count_work(compiled: &CompiledConfig) -> Work {
     let sites = list_sites(&view, &BTreeSet::from([Holder(None)]), false);
     let selected = BTreeSet::from_iter(compiled.config.sites.keys());
     let search = Search::new(&[&compiled.config], compiled.routes.len());
-    let comparison = Comparison::new(&sites, &selected, &search);
+    let comparison = Comparison {
+        selected: &selected,
+        search: &search,
+    };
 
     let mut routed = 0;
     let mut compared = BTreeSet::new();
