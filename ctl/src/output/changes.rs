@@ -90,6 +90,7 @@ fn format_plan(planned: &WriteResult) -> String {
     let mut text = format!(
         "{steps}{unprotected}{reroutes}{total} to change at revision {revision}: {counts}\n"
     );
+    text.extend(list_advice(planned).map(|advice| advice + "\n"));
     if let Some(flag) = gate::flag(&planned.unprotect) {
         text += &format!(
             "This change ends a protection or leaves a gap in one, and needs {}\n",
@@ -116,7 +117,17 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
 pub(crate) fn describe_risks(planned: &WriteResult) -> Vec<String> {
     let losses = planned.unprotected.iter().map(describe_loss);
     let warnings = planned.warnings.iter().map(|warning| sanitize(warning));
-    losses.chain(warnings).collect()
+    losses.chain(list_advice(planned)).chain(warnings).collect()
+}
+
+/// Returns the node's advice about the losses of a plan, unless the warnings have it.
+fn list_advice(planned: &WriteResult) -> impl Iterator<Item = String> {
+    let losses = planned.unprotected.iter();
+    losses
+        .filter(|loss| !loss.advice.is_empty())
+        .map(Unprotected::warning)
+        .filter(|advice| !planned.warnings.contains(advice))
+        .map(|advice| sanitize(&advice))
 }
 
 /// Says in one line which requests lose which policies.
@@ -351,6 +362,36 @@ Recent requests that would get another route:
 ";
         let text = format_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains(want), "{text}");
+    }
+
+    #[test]
+    fn a_plan_and_its_refusal_have_the_advice_about_a_loss_once() {
+        let planned = json!({
+            "revision": 7,
+            "changed": false,
+            "counts": {"create": 1, "update": 0, "delete": 0},
+            "unprotected": [
+                {
+                    "from": "intranet",
+                    "to": "shop",
+                    "kind": "policy",
+                    "cause": "bypass",
+                    "policies": ["keys"],
+                    "share": 0,
+                    "examples": [],
+                    "message": "route shop serves a copy",
+                    "advice": "leave it out",
+                },
+            ],
+        });
+        let mut planned: WriteResult = serde_json::from_value(planned).unwrap();
+        let advice = "route shop serves a copy: leave it out";
+        assert!(format_plan(&planned).contains(advice));
+        assert_eq!(describe_risks(&planned)[1..], [advice]);
+
+        planned.warnings.push(advice.to_owned());
+        assert!(!format_plan(&planned).contains(advice));
+        assert_eq!(describe_risks(&planned)[1..], [advice]);
     }
 
     #[test]
