@@ -19,7 +19,7 @@ pub(crate) struct Reset {
     /// Reset the counts of this consumer.
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
-    /// Reset the counts with exactly this text in the column BY.
+    /// Reset the counts with exactly this text in the column BY, or of this IP address.
     #[arg(long, value_name = "TEXT")]
     by: Option<String>,
     /// Reset the counts of all clients of a policy.

@@ -81,8 +81,8 @@ pub struct KeySelection {
     /// The keys that count the requests of this consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<Name>,
-    /// The keys with exactly this `by` in the report, for example `address 203.0.113.7`. An IPv6
-    /// address also selects its /64 network.
+    /// The keys with exactly this `by` in the report, for example `address 203.0.113.7`, or only
+    /// the address. An IPv6 address also selects its /64 network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// True to confirm that all keys of `policy` are meant.
@@ -105,17 +105,22 @@ impl KeySelection {
         }
         self.by
             .as_ref()
-            .is_none_or(|wanted| wanted == by || is_counted_in_network(wanted, by))
+            .is_none_or(|wanted| wanted == by || is_address_of(wanted, by))
     }
 }
 
-/// True if `address` describes an IPv6 address, and `network` the /64 in which `by: address` counts
-/// it. Logs show only the address.
-fn is_counted_in_network(address: &str, network: &str) -> bool {
-    let address = address.strip_prefix("address ").map(str::parse::<IpAddr>);
-    let network = network.strip_prefix("network ").map(str::parse::<Cidr>);
-    match (address, network) {
-        (Some(Ok(address)), Some(Ok(network))) => network.bits() == 64 && network.contains(address),
+/// True if `wanted` is an address, with or without the word `address`, that `by: address` counts in
+/// the key `by`. For IPv6 that is a /64, but logs show only the address.
+fn is_address_of(wanted: &str, by: &str) -> bool {
+    let wanted = wanted.strip_prefix("address ").unwrap_or(wanted);
+    let Ok(address) = wanted.parse::<IpAddr>() else {
+        return false;
+    };
+    match by.split_once(' ') {
+        Some(("address", text)) => text.parse::<IpAddr>() == Ok(address),
+        Some(("network", text)) => text
+            .parse::<Cidr>()
+            .is_ok_and(|network| network.bits() == 64 && network.contains(address)),
         _ => false,
     }
 }
@@ -304,13 +309,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_address_selects_only_the_network_in_which_it_is_counted() {
+    fn an_address_selects_only_the_key_in_which_it_is_counted() {
         for (wanted, by, is_selected) in [
             ("address 2001:db8::7", "network 2001:db8::/64", true),
             ("network 2001:db8::/64", "network 2001:db8::/64", true),
             ("address 2001:db8:0:1::7", "network 2001:db8::/64", false),
             ("address 2001:db8::7", "network 2001:db8::/48", false),
             ("address 203.0.113.7", "network 203.0.113.0/24", false),
+            ("203.0.113.7", "address 203.0.113.7", true),
+            ("203.0.113.7", "address 203.0.113.70", false),
+            ("203.0.113.7", "x-real-ip 203.0.113.7", false),
+            ("2001:DB8::7", "address 2001:db8::7", true),
+            ("2001:db8::7", "network 2001:db8::/64", true),
         ] {
             let selection = KeySelection {
                 by: Some(wanted.to_owned()),
