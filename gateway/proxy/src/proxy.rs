@@ -321,7 +321,7 @@ impl<'a> Flow<'a> {
             return Ok(Response::new(ResponseBody::full(content.into())));
         }
         if !removed_headers.is_empty() {
-            self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
+            self.reported_client = reported_by(&removed_headers);
         }
         self.check_blocks(&head)?;
         self.check_limits(&host)

@@ -56,7 +56,7 @@ pub use judge::{
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, QueryTotal, Row, Sum};
-pub use record::{Fault, Record, Variant, Verdict};
+pub use record::{Fault, Record, ReportedClient, Variant, Verdict};
 pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, TargetResponse, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};

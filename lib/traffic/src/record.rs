@@ -52,6 +52,15 @@ pub enum Variant {
     Canary,
 }
 
+/// A client that an untrusted peer reports in a header. The peer may have invented it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportedClient {
+    /// A hash of the client's address.
+    pub hash: u8,
+    /// True if the peer has a private address.
+    pub has_private_peer: bool,
+}
+
 /// The counted properties of a finished request. Objects of the config are ids from one
 /// [`Recorder`](crate::Recorder) or [`Counts`](crate::Counts); 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -102,9 +111,8 @@ pub struct Record {
     /// True if the client is blocked, or a maintenance covers the request. Such a request is not
     /// judged, even if a redirect or a policy has answered it first.
     pub is_switched_off: bool,
-    /// A hash of the client that `address` reports, if that is a proxy which the node does not
-    /// trust.
-    pub reported_client: Option<u8>,
+    /// The client that `address` reports, although the node does not trust it as a proxy.
+    pub reported_client: Option<ReportedClient>,
 }
 
 impl Record {

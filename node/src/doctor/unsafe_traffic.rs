@@ -77,7 +77,8 @@ fn has_ban(config: &Config, name: &Name) -> bool {
 fn add_shared_ban(problem: FoundProblem, proxy: IpAddr) -> FoundProblem {
     FoundProblem {
         what: format!(
-            "{proxy} reports many clients, but is not in trusted_proxies, so they share one ban"
+            "peers such as {proxy} report many clients, but are not in trusted_proxies: if these \
+             are your proxies, their clients share bans"
         ),
         clients: "the failures of one client can get all of them banned".to_owned(),
         ..problem.critical()
@@ -187,6 +188,15 @@ mod tests {
         );
         assert!(problem.next.contains("trusted_proxies"), "{problem:?}");
         assert_eq!(describe(reason, &[]), None);
+    }
+
+    #[test]
+    fn a_shared_ban_is_reported_without_trusting_the_peer() {
+        let reason = Reason::ProxyUnlisted;
+        let problem = describe(reason, &[(reason, Name::new("shop").unwrap())]).unwrap();
+        let what = add_shared_ban(problem, IpAddr::from([198, 51, 100, 1])).what;
+        assert!(what.contains("198.51.100.1"), "{what}");
+        assert!(what.contains("if these are your proxies"), "{what}");
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! balancer that `trusted_proxies` lacks. Its report may be forged, so it can only refuse a
 //! request, and never admit one. Nobody knows which headers that proxy sets, or how many proxies
 //! come before it. So each reported address can be the client's.
+//!
+//! The report of a public peer decides nothing. It only helps `doctor` to find an unlisted CDN.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -12,6 +14,7 @@ use std::{
 
 use base::address_set::AddressSet;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use traffic::ReportedClient;
 
 use crate::message::{forwarded::X_FORWARDED_FOR, headers::list_elements};
 
@@ -40,7 +43,7 @@ pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
 /// last ones: proxies append, so a client can't push its own address out.
 const REPORTED_MAX: usize = 8;
 
-/// The addresses that an unlisted proxy reports, nearest first. `None` if there are none. A slice
+/// The addresses that an untrusted peer reports, nearest first. `None` if there are none. A slice
 /// would have a wider pointer, which every request would carry.
 pub type Reported = Option<Arc<Vec<IpAddr>>>;
 
@@ -53,7 +56,7 @@ pub struct ClientAddress {
     is_exact: bool,
     /// True if the address is a trusted proxy, which is shared by many clients.
     is_proxy: bool,
-    /// The addresses that `nearest` reports as an unlisted proxy.
+    /// The addresses that `nearest` reports. Decide only by [`Self::reported`].
     reported: Reported,
 }
 
@@ -91,7 +94,7 @@ impl ClientAddress {
             client.nearest = address;
             if !trusted_proxies.contains(address) {
                 client.is_proxy = false;
-                client.reported = find_reported(address, nearest_addresses(nearest_first));
+                client.reported = collect_distinct(nearest_addresses(nearest_first));
                 return client;
             }
         }
@@ -140,7 +143,23 @@ impl ClientAddress {
 
     /// Returns the addresses that an unlisted proxy reports. Each can be the client's.
     pub fn reported(&self) -> &[IpAddr] {
-        self.reported.as_deref().map_or(&[], Vec::as_slice)
+        match &self.reported {
+            Some(reported) if is_private(self.nearest) => reported.as_slice(),
+            _ => &[],
+        }
+    }
+
+    /// Returns the nearest client that a private or public peer reports, for the statistics.
+    #[inline]
+    pub(crate) fn reported_client(&self) -> Option<ReportedClient> {
+        let bits = match self.reported.as_ref()?.first()? {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        Some(ReportedClient {
+            hash: bits.to_be_bytes().into_iter().fold(0, u8::wrapping_add),
+            has_private_peer: is_private(self.nearest),
+        })
     }
 
     /// True if an unlisted proxy reports a public client, who must not get the rights of the
@@ -175,9 +194,9 @@ impl ClientAddress {
     }
 }
 
-/// Returns the addresses that `peer` reports as an unlisted proxy. `removed` has the headers that
-/// the peer was not trusted to send, in their order.
-pub fn reported_by(peer: IpAddr, removed: &[(HeaderName, HeaderValue)]) -> Reported {
+/// Returns the addresses that a peer reports. `removed` has the headers that the peer was not
+/// trusted to send, in their order.
+pub fn reported_by(removed: &[(HeaderName, HeaderValue)]) -> Reported {
     let names = [X_FORWARDED_FOR].into_iter().chain(IGNORED_HEADERS);
     let addresses = names.flat_map(|wanted| {
         let is_forwarded = wanted == header::FORWARDED;
@@ -194,7 +213,7 @@ pub fn reported_by(peer: IpAddr, removed: &[(HeaderName, HeaderValue)]) -> Repor
             });
         nearest_addresses(nearest_first)
     });
-    find_reported(peer, addresses)
+    collect_distinct(addresses)
 }
 
 /// Returns the value of `for` in an element of `Forwarded` (RFC 7239, section 5.2).
@@ -215,12 +234,7 @@ fn nearest_addresses<'h>(
         .take(REPORTED_MAX)
 }
 
-/// Returns the distinct `addresses`, if their `sender` is private.
-fn find_reported(sender: IpAddr, addresses: impl Iterator<Item = IpAddr>) -> Reported {
-    if !is_private(sender) {
-        return None;
-    }
-
+fn collect_distinct(addresses: impl Iterator<Item = IpAddr>) -> Reported {
     let mut reported = Vec::new();
     for address in addresses {
         if !reported.contains(&address) {
@@ -337,7 +351,7 @@ mod tests {
                 })
                 .collect();
             let peer: IpAddr = peer.parse().unwrap();
-            let client = ClientAddress::from(peer).with_reported(reported_by(peer, &removed));
+            let client = ClientAddress::from(peer).with_reported(reported_by(&removed));
 
             let want = reported.map(|address| address.parse::<IpAddr>().unwrap());
             let has_reported = |address| client.reported().contains(&address);
@@ -346,6 +360,26 @@ mod tests {
             assert_eq!(client.allowable().is_none(), reported == PUBLIC);
             assert_eq!(client.exact(), Some(peer.to_canonical()));
         }
+    }
+
+    #[test]
+    fn the_report_of_a_public_peer_reaches_only_the_statistics() {
+        let peer = IpAddr::from([192, 0, 2, 6]);
+        let removed = [(X_FORWARDED_FOR, HeaderValue::from_static("203.0.113.9"))];
+        let direct = ClientAddress::from(peer).with_reported(reported_by(&removed));
+
+        let mut headers = HeaderMap::new();
+        let chain = HeaderValue::from_static("203.0.113.9, 192.0.2.6");
+        headers.insert(X_FORWARDED_FOR, chain);
+        let proxied = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &AddressSet::default());
+
+        for client in [direct, proxied] {
+            assert!(!client.reported_client().unwrap().has_private_peer);
+            assert!(client.reported().is_empty());
+            assert_eq!(client.allowable(), Some(peer));
+            assert_eq!(client.for_service(), Some(peer));
+        }
+        assert_eq!(ClientAddress::from(peer).reported_client(), None);
     }
 
     #[test]
@@ -369,7 +403,7 @@ mod tests {
                 .iter()
                 .map(|(name, line)| (name.parse().unwrap(), line.parse().unwrap()))
                 .collect();
-            let reported = reported_by([10, 0, 0, 5].into(), &removed).unwrap();
+            let reported = reported_by(&removed).unwrap();
             assert!(reported.contains(&IpAddr::from([10, 6, 6, 6])), "{lines:?}");
             assert!(reported.len() <= REPORTED_MAX + 1);
         }

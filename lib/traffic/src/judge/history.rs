@@ -208,9 +208,8 @@ impl History {
                     .map_or(&self.regulars, |before| &before.regulars);
                 key.is_regular = regulars.routes_of(address) != 0;
                 self.regulars.count(address, name, key.symptom);
-                if let Some(client) = record.reported_client {
-                    route.proxies.add(address, client, now);
-                }
+                let client = record.reported_client;
+                route.proxies.add(address, client, key.symptom, now);
             }
             self.revision = self.revision.max(record.revision);
             *route.open.entry(key).or_default() += 1;
@@ -313,8 +312,7 @@ impl History {
         Some(series)
     }
 
-    /// Returns an untrusted peer of a route that has reported many clients, also in the last
-    /// minutes.
+    /// Returns an untrusted peer of a route that has acted like a proxy in the last minutes.
     #[must_use]
     pub fn unlisted_proxy(&self, route: &str, now: Timestamp) -> Option<IpAddr> {
         self.routes.get(route)?.proxies.find(now)

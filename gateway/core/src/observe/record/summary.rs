@@ -14,7 +14,7 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
 use model::{Name, Owner, Revision, Visibility};
-use traffic::{Variant, Verdict};
+use traffic::{ReportedClient, Variant, Verdict};
 
 use crate::{
     client::client_address::ClientAddress,
@@ -90,8 +90,8 @@ pub struct RequestSummary {
     pub is_past_deadline: bool,
     /// True if a maintenance covers the request.
     pub is_in_maintenance: bool,
-    /// A hash of the client that an unlisted proxy reports.
-    pub(crate) reported_client: Option<u8>,
+    /// The client that an untrusted peer reports.
+    pub(crate) reported_client: Option<ReportedClient>,
     /// The gRPC status of the response. 0 (OK) also for requests that are not gRPC calls.
     pub(crate) grpc_status: u8,
 }
@@ -218,13 +218,7 @@ impl RequestSummary {
     #[inline]
     pub fn set_client(&mut self, client: &ClientAddress) {
         self.client = Some(client.nearest());
-        self.reported_client = client.reported().first().map(|reported| {
-            let bits = match reported {
-                IpAddr::V4(address) => u128::from(address.to_bits()),
-                IpAddr::V6(address) => address.to_bits(),
-            };
-            bits.to_be_bytes().into_iter().fold(0, u8::wrapping_add)
-        });
+        self.reported_client = client.reported_client();
     }
 
     /// Erases the credentials in the URL. Call this before the summary is shown or stored.
