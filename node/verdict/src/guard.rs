@@ -179,8 +179,9 @@ impl Judge<'_> {
         }
     }
 
-    /// Returns the measurement of a row without the only banned address, if other clients are
-    /// served. If the change has touched the ban, the clients of all `rows` count.
+    /// Returns the measurement of a row without the only banned address, if that was not served
+    /// before the change, or if other clients are served. If the change has touched the ban, the
+    /// clients of all `rows` count.
     fn without_banned_address<'m>(
         &self,
         row: &Row,
@@ -197,7 +198,8 @@ impl Judge<'_> {
         let is_touched = self.any_route(row, |change, route| {
             change.touches_refusal(self.config, self.catalog, route, failure)
         });
-        if serves_others(measurement)
+        if !measurement.before.may_have_served(&banned)
+            || serves_others(measurement)
             || (is_touched && rows.values().any(|(_, other)| serves_others(other)))
         {
             Cow::Owned(measurement.without(&banned))

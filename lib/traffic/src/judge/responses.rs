@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Outcomes, Symptom,
+    compare::UNKNOWN_ADDRESS,
     proportion::{Proportion, noise_factor},
 };
 use crate::{OTHERS, Variant};
@@ -337,6 +338,13 @@ impl Responses {
             }
             Some(Symptom::Errors | Symptom::ClientErrors) => false,
         })
+    }
+
+    /// True if a client was served, or may have been: the stored statistics have no addresses.
+    #[must_use]
+    pub fn may_have_served(&self, client: &Client) -> bool {
+        self.select(|key| key.is_from(client) || key.address == Some(UNKNOWN_ADDRESS))
+            .serves_any()
     }
 
     /// Returns the address that has had a wanted failure, with that failure. Returns `None` if no

@@ -11,7 +11,7 @@ use super::{
     changes::{DELAY_MAX_S, RecentChange, revisions},
     group::{add_up, baseline, served_since, share},
 };
-use crate::{Change, Judge, Meaning, Row, Rows, has_enough_slices};
+use crate::{Change, Judge, Meaning, Row, Rows, bans::is_ban_of_new_client, has_enough_slices};
 
 /// This many requests between a revision and a regression show that the revision has worked.
 const SERVED_MIN: u64 = 10;
@@ -72,8 +72,12 @@ impl<O: Observer> Case<'_, O> {
         regression: &Regression,
         series: &Responses,
     ) -> Option<Arc<Change>> {
+        let config = self.observer.config();
         revisions(self.observer.events())
             .filter(|(at_s, _)| is_timely(*at_s, regression, series))
+            .filter(|(at_s, _)| {
+                !is_ban_of_new_client(config, regression, series, Timestamp::from_secs(*at_s))
+            })
             .filter_map(|(_, revision)| self.change(revision))
             .filter(|change| !self.is_quick_revert(change, regression, series))
             .filter(|change| self.has_added_failures(change, route, regression, series))

@@ -172,7 +172,7 @@ impl Run {
                 status,
                 ..Record::default()
             };
-            if status != 401 && route != NONE {
+            if !matches!(status, 308 | 401) && route != NONE {
                 let upstream = if route == "other" { "web" } else { "app" };
                 record.upstream = recorder.key_id(upstream);
             }

@@ -16,6 +16,11 @@ struct Outcome {
 
 /// Bans so many of the `usual` addresses. One more address is served on the route `served`.
 fn ban(usual: &[Load], addresses: u8, served: Option<&str>) -> Outcome {
+    ban_after(usual, &[], addresses, served)
+}
+
+/// Like [`ban`], with these `first` slices between the change and the ban.
+fn ban_after(usual: &[Load], first: &[&[Load]], addresses: u8, served: Option<&str>) -> Outcome {
     let route = json!({"hosts": ["a"], "upstream": "app", "policies": ["ban"]});
     let mut run = Run::new(usual, &put_spec("ship", &route), None);
     let policy = json!({"type": "rate-limit", "by": "address", "failures": [401]});
@@ -29,6 +34,9 @@ fn ban(usual: &[Load], addresses: u8, served: Option<&str>) -> Outcome {
     let history = run.node.history.get_mut();
     history.begin_measurements(Watcher::Guard, routes.into_iter());
 
+    for loads in first {
+        run.record_slice(loads);
+    }
     let mut is_blamed = false;
     for _ in 0..10 {
         record_requests(&mut run.recorder, addresses, served);
@@ -89,6 +97,23 @@ fn one_banned_address_causes_no_revert_and_no_blame() {
     };
     assert_eq!(ban(&ONE_CLIENT, 1, Some("ship")), harmless);
     assert!(!ban(&ONE_CLIENT, 1, Some("other")).is_reverted);
+}
+
+#[test]
+fn the_ban_of_an_address_that_was_not_served_before_a_change_is_no_evidence() {
+    let harmless = Outcome {
+        is_blamed: false,
+        is_reverted: false,
+    };
+    let absent: &[Load] = &[];
+    let refused: &[Load] = &[("ship", 401, 1); 40];
+    let redirected_by_gateway: &[Load] = &[("ship", 308, 1); 40];
+    let login_pages = [ONE_CLIENT.as_slice(); 3];
+    for usual in [absent, refused, redirected_by_gateway] {
+        assert_eq!(ban(usual, 1, None), harmless, "{usual:?}");
+        assert_eq!(ban_after(usual, &login_pages, 1, None), harmless);
+    }
+    assert!(ban_after(&ONE_CLIENT, &login_pages, 1, None).is_reverted);
 }
 
 #[test]
