@@ -75,7 +75,11 @@ pub(super) fn compile(
     context: BuildContext<'_>,
 ) -> Result<RateLimit, Vec<Violation>> {
     let mut violations = Violations::default();
-    let is_shared = |property: &Property| *property == Property::Route;
+    let is_shared = |property: &Property| match property {
+        Property::Route => true,
+        Property::Network { v4, v6 } => *v4 == 0 || *v6 == 0,
+        _ => false,
+    };
     if policy.by.iter().all(is_shared) {
         let message = "must tell clients apart in a limit with failures, or one client could ban \
                        all: write address";

@@ -289,6 +289,12 @@ fn a_ban_that_would_hit_all_clients_or_none_is_refused() {
         (json!({"by": "all"}), "by: must tell clients apart"),
         (json!({"by": "route"}), "by: must tell clients apart"),
         (json!({"by": []}), "by: must tell clients apart"),
+        (json!({"by": {"network": {"v4": 0}}}), "by: must tell"),
+        (json!({"by": {"network": {"v6": 0}}}), "by: must tell"),
+        (
+            json!({"by": ["route", {"network": {"v4": 0}}]}),
+            "by: must tell clients apart",
+        ),
         (json!({"by": "consumer"}), "[0]: rule_denied would never"),
         (json!({"cost": by_header}), "[0]: rule_denied would never"),
         (json!({"cost": from_header}), "cost: can't come from the"),
@@ -315,6 +321,7 @@ fn a_ban_that_would_hit_all_clients_or_none_is_refused() {
         list(json!(vec![401; 32])),
         list(json!([400, 599, "too_many_in_flight"])),
         json!({"by": ["address", "route"], "cost": 2}),
+        json!({"by": {"network": {"v4": 24, "v6": 48}}}),
         json!({"by": "consumer", "failures": [404, "body_too_large"]}),
     ] {
         assert_eq!(refusals(&ban(&fields)), "", "{fields}");
