@@ -140,7 +140,7 @@ pub use self::{
         body::BodyUse,
         cost::CostReport,
         exchange::{CONSUMER_HEADER, Exchange, ReceivedRequest, Verdict},
-        hooks::{Hooks, ResponseFacts, ResponseHook},
+        hooks::{Hooks, ResponseFacts, ResponseHook, ResponseStatus, StatusHistory},
         notes, outbound, remaining_chain,
     },
     state::StateMap,

@@ -320,6 +320,7 @@ pub fn respond_to(
     let facts = ResponseFacts {
         problem,
         reason: None,
+        replaced: &[],
         id: &ID,
         is_from_policy: false,
         is_failure: false,

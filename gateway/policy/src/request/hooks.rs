@@ -12,7 +12,7 @@ use std::{
 use base::clock::Timestamp;
 use gateway_core::{
     message::{
-        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, reason::Reason,
+        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, grpc, reason::Reason,
         secrets::AddedSecrets,
     },
     observe::access::PolicyFields,
@@ -20,7 +20,7 @@ use gateway_core::{
         delivery::Delivery, held_resource::HeldResource, memory::Memory, rate_limits::RateLimits,
     },
 };
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use smallvec::SmallVec;
 
 use super::cost::CostReport;
@@ -120,6 +120,47 @@ pub trait ResponseHook: std::fmt::Debug {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>);
 }
 
+/// What a response says about the result of its request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ResponseStatus {
+    /// The status, or the one that a gRPC status in the head counts as.
+    pub status: StatusCode,
+    /// Why the gateway has refused or failed the request.
+    pub reason: Option<Reason>,
+}
+
+impl ResponseStatus {
+    /// Reads the status from the head of a response.
+    #[inline]
+    pub fn new(response: &Response<ResponseBody>, reason: Option<Reason>) -> Self {
+        let status = match response.status() {
+            StatusCode::OK => grpc::http_status(response.headers()).unwrap_or(StatusCode::OK),
+            status => status,
+        };
+        Self { status, reason }
+    }
+}
+
+/// The statuses that a response has had on its way through the hooks.
+#[derive(Debug, Default)]
+pub struct StatusHistory {
+    current: Option<ResponseStatus>,
+    replaced: Vec<ResponseStatus>,
+}
+
+impl StatusHistory {
+    /// Records the status that the next hook sees, and returns [`ResponseFacts::replaced`] for it.
+    #[inline]
+    pub fn record(&mut self, status: ResponseStatus) -> &[ResponseStatus] {
+        if let Some(previous) = self.current.replace(status)
+            && previous != status
+        {
+            self.replaced.push(previous);
+        }
+        &self.replaced
+    }
+}
+
 /// Facts that response hooks can use.
 pub struct ResponseFacts<'a> {
     /// The code of the problem document that the gateway has made. `None` for other responses.
@@ -127,6 +168,8 @@ pub struct ResponseFacts<'a> {
     /// Why the gateway has refused or failed the request, as in the access log. It can be more
     /// precise than a client may know.
     pub reason: Option<Reason>,
+    /// The statuses that earlier hooks have changed, or have replaced by an error.
+    pub replaced: &'a [ResponseStatus],
     /// The id of the request.
     pub id: &'a HeaderValue,
     /// The counters of rate limits.

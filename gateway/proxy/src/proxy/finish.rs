@@ -19,7 +19,7 @@ use gateway_core::{
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body::Body;
 use model::Code;
-use policy::ResponseFacts;
+use policy::{ResponseFacts, ResponseStatus, StatusHistory};
 
 use super::{
     Flow, Rejection, ResponseForm,
@@ -83,9 +83,11 @@ impl Flow<'_> {
         }
 
         self.ending.resources = self.hooks.take_resources();
+        let mut statuses = StatusHistory::default();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
                 reason: reported.reason,
+                replaced: statuses.record(ResponseStatus::new(&response, reported.reason)),
                 is_from_policy: self.is_from_policy,
                 is_failure,
                 ..self.services.facts(self.id, reported.problem)

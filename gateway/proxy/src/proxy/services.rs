@@ -280,6 +280,7 @@ impl Services {
         ResponseFacts {
             problem,
             reason: None,
+            replaced: &[],
             id,
             is_from_policy: false,
             is_failure: false,

@@ -369,6 +369,7 @@ impl Rig {
         let facts = ResponseFacts {
             problem: (author == Author::Gateway).then_some("unavailable"),
             reason: None,
+            replaced: &[],
             id: &HeaderValue::from_static("id"),
             is_from_policy: author == Author::Policy,
             is_failure: false,

@@ -402,6 +402,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let facts = ResponseFacts {
         problem: None,
         reason: None,
+        replaced: &[],
         id: &HeaderValue::from_static("id"),
         rates: &policy::support::RateLimits::standalone(),
         now: &|| Timestamp::EPOCH,

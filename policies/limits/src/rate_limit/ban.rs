@@ -5,6 +5,8 @@
 //!   `lib/limits/src/limiter/failures.rs` says how nodes share the failures.
 //! - A failure is charged before the client gets the head, also above the limit. The hook of an
 //!   early limit sees the refusals of all later policies, before `error-pages` changes them.
+//! - A failure also counts if a later policy has replaced the response. An attacker could still
+//!   tell that response from a success.
 //! - A success forgives nothing. An attacker would log in to its own account between guesses.
 //! - The ban's own refusals don't count, or a client that keeps trying would prolong it.
 //! - A status never matches a refusal of the gateway. Git and browsers first ask without a
@@ -19,7 +21,7 @@ use http::{Response, StatusCode};
 use limits::{Limiter, Request, Shortage, Timestamp};
 use policy::{
     CountedFailures, Declaration, Exchange, Policy, Reason, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook, Verdict, message::grpc,
+    ResponseHook, ResponseStatus, Verdict,
 };
 
 use super::{Limit, RateLimit, charges::WorkerLimiter};
@@ -171,8 +173,10 @@ impl ResponseHook for Attempt {
         facts: &ResponseFacts<'_>,
     ) {
         self.charged_on_drop = None;
+        let current = ResponseStatus::new(response, facts.reason);
+        let mut statuses = facts.replaced.iter().copied().chain([current]);
         if let Some(failures) = &self.policy.failures
-            && is_failure(failures, response, facts.reason)
+            && statuses.any(|status| is_failure(failures, status))
         {
             self.charge(facts.rates.limiter(), (facts.now)());
         }
@@ -189,20 +193,11 @@ impl Drop for Attempt {
 
 fn is_failure(
     failures: &CountedFailures,
-    response: &Response<ResponseBody>,
-    reason: Option<Reason>,
+    ResponseStatus { status, reason }: ResponseStatus,
 ) -> bool {
     if reason.is_some_and(|reason| failures.reasons.contains(&reason)) {
         return true;
     }
-    if failures.statuses.is_empty() {
-        return false;
-    }
-
-    let status = match response.status() {
-        StatusCode::OK => grpc::http_status(response.headers()).unwrap_or(StatusCode::OK),
-        status => status,
-    };
     failures.statuses.contains(&status) && reason.is_none_or(|it| is_passed_on(it, status))
 }
 

@@ -128,6 +128,7 @@ impl Node {
         let facts = ResponseFacts {
             problem: None,
             reason,
+            replaced: &[],
             id: &HeaderValue::from_static("id"),
             rates: self.rates(),
             now: &|| Timestamp::from_micros(self.now_us),

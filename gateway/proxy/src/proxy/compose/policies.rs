@@ -18,7 +18,7 @@ use gateway_core::{
 use http::{Request, Response, header};
 use model::Name;
 use policy::{
-    Exchange, ResponseFacts,
+    Exchange, ResponseFacts, ResponseStatus, StatusHistory,
     caller::Caller,
     host::{HookQueue, RoutedRequest},
 };
@@ -238,6 +238,7 @@ impl Upstreams<'_> {
             }
         }
 
+        let mut statuses = StatusHistory::default();
         while let Some(hook) = hooks.next(&mut response) {
             let is_failure = matches!(
                 failure,
@@ -246,8 +247,10 @@ impl Upstreams<'_> {
                     ..
                 })
             );
+            let reason = failure.as_ref().map(StepFailure::reason);
             let facts = ResponseFacts {
-                reason: failure.as_ref().map(StepFailure::reason),
+                reason,
+                replaced: statuses.record(ResponseStatus::new(&response, reason)),
                 is_from_policy,
                 is_failure,
                 ..self.services.facts(self.id, problem)

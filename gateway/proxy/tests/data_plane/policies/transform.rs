@@ -44,6 +44,38 @@ fn post(body: &str) -> String {
 }
 
 #[tokio::test]
+async fn a_ban_counts_the_status_of_a_target_that_a_later_policy_hides() {
+    let origin = Origin::with_response(|_| {
+        json_response(r#"{"error": 1}"#, "").replace("200 OK", "401 Unauthorized")
+    })
+    .await;
+    let ban = json!({
+        "type": "rate-limit",
+        "by": "address",
+        "failures": [401],
+        "limit": {"requests": 2, "per": "1h"},
+    });
+    for (mapping, status) in [
+        (
+            json!({"when": "response.status == 401", "status": "200"}),
+            200,
+        ),
+        (
+            json!({"when": "response.status == 401", "body": "{'data': body}", "max": 2}),
+            502,
+        ),
+    ] {
+        let hiding = json!({"type": "transform", "response": mapping});
+        let gateway = with_route(&origin, &[("ban", ban.clone()), ("p", hiding)], json!({}));
+        for expected in [status, status, 429] {
+            let mut client = gateway.client().await;
+            client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            assert_eq!(client.response().await.status, expected, "{mapping}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn requests_and_responses_are_changed_on_their_way() {
     let origin = Origin::with_response(|_| {
         json_response(r#"{"price": 1.50, "secret": 1}"#, "ETag: \"1\"\r\n")

@@ -151,6 +151,7 @@ impl Node {
         let mut facts = ResponseFacts {
             problem: None,
             reason: None,
+            replaced: &[],
             id: &HeaderValue::from_static("id"),
             rates: self.world.rates.as_ref().unwrap(),
             now: &Timestamp::now,
