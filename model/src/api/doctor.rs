@@ -152,7 +152,8 @@ pub struct FoundProblem {
     /// What the problem is about.
     #[serde(default)]
     pub about: ProblemSubject,
-    /// Up to 20 further objects, such as the upstreams that use a DNS name.
+    /// Up to 20 further objects, such as the upstreams that use a DNS name, or further revisions
+    /// that have caused the problem.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub involves: Vec<ProblemSubject>,
     /// The problem, in one sentence.
