@@ -7,6 +7,10 @@
 //! the worst search time of each regex. In doubt it builds the whole DFA, since the syntax alone
 //! can't tell the fast `.*/[^/]{1,255}` from the slow `.*/.{1,255}`. Schemas and the WAF have other
 //! dialects, and share only these estimates.
+//!
+//! In the `headers` and `query` of a match, `.` and negated classes also match bytes that are not
+//! UTF-8. `gwnode check` and `apply` warn if a regex uses the ASCII classes on a text that can have
+//! other characters, such as a header or a body.
 
 mod ascii;
 mod groups;

@@ -3,6 +3,8 @@
 //!
 //! Real paths have some of the same characters, and are accepted: `/v1/a:b`, `/$metadata`,
 //! `/~user`, `/items(1)` and `/a[0]`.
+//!
+//! Similar mistakes in headers and parameters, such as `exact: "*"`, only cause a warning.
 
 use std::sync::LazyLock;
 

@@ -4,6 +4,9 @@
 //! A TCP route forwards the client's own TLS connection, so its upstream needs no `tls`.
 //!
 //! Also refuses a registry that would send its credentials to another machine without TLS.
+//!
+//! If a registry or a lease gives port 443, this check can't know it. An upstream with a secret
+//! header or a `token` then fails with `wrong_protocol` instead.
 
 use std::collections::BTreeSet;
 

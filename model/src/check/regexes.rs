@@ -1,4 +1,9 @@
 //! Limits the memory and the search time of the regular expressions in a change.
+//!
+//! - Time: in `.*=.{400}`, the search must count 400 characters from every `=` in the text. Such
+//!   counts in one regex may add up to about 384. `[^=]*=.{400}` counts only from the first `=`.
+//! - Memory: each object gets 128 KiB, and the objects of a change share a further 16 MiB.
+//!   `\p{L}{20}` needs about 3 MiB, and `\w{20}` 10 KiB.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,8 @@
 //! that ACLs have filtered it, or if the agent's own health endpoint refuses the service with 403.
 //! Only new versions say the former, and only to a client with a token. Otherwise a client without
 //! `node:read` sees an empty service. The agent is not asked about a token with `datacenter`.
+//!
+//! An instance that is registered by host name keeps its last address while the DNS fails.
 
 mod agent;
 mod health;

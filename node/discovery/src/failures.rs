@@ -1,4 +1,6 @@
 //! Which registries fail on this node, since when, and why.
+//!
+//! `gwctl doctor` reports `RegistryDown` after 10 s, or after up to 50 s if the registry hangs.
 
 use std::{
     collections::BTreeMap,

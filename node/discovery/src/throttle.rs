@@ -1,5 +1,7 @@
 //! Holds back the requests to a registry until its `Retry-After` has passed. The last targets stay
 //! meanwhile.
+//!
+//! The wait is at most a minute.
 
 use std::{
     sync::Arc,

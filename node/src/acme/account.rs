@@ -1,6 +1,9 @@
 //! ACME accounts. Certificates with the same directory and binding key share an account. Let's
 //! Encrypt allows only ten new accounts per IP address in three hours, and a binding key of Google
 //! opens only one.
+//!
+//! The account of a binding key outlasts a switch to `--chain`, and deleting its last certificate
+//! needs `--unprotect`.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 

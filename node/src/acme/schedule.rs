@@ -12,6 +12,9 @@
 //! Advice can only advance a renewal: two thirds of the lifetime remain the latest time. It is not
 //! replicated. A new leader asks once for each certificate, and picks the same time in the window,
 //! by the fingerprint.
+//!
+//! After a failed order, the next attempts follow after 5 seconds, a minute, ten minutes, and then
+//! every hour, or after the `Retry-After` of the authority or the webhook (at most a week).
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -3,6 +3,9 @@
 //! The texts and numbers of a problem can describe any of its routes, its subject and its revision.
 //! So a team gets them only if it owns all of these. Otherwise it gets a *summary*: a fixed text
 //! with its own routes.
+//!
+//! `doctor --accept` of a team is refused if the route was judged together with those of other
+//! owners.
 
 #[cfg(test)]
 mod tests;

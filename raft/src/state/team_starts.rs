@@ -10,6 +10,10 @@
 //! If the prefix was in use, `traffic` and `usage --month` lack the summary that spans the
 //! creation: up to a minute at first, an hour after 7 days, and a day after 60. Charts lack that
 //! step. Days are in UTC.
+//!
+//! A new team's consumers, groups and routes start at 0 in the platform's policies too. The
+//! platform's `usage` keeps the earlier counts, and `usage reset` skips them. A team that was
+//! created below feature level 4 sees all requests with its prefix, and continues their counts.
 
 use std::{collections::BTreeSet, sync::Arc};
 

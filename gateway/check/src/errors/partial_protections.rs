@@ -2,6 +2,8 @@
 //! regex or the condition of a refusal.
 //!
 //! The check ignores the other routes, so an open route that is added later finds no gap either.
+//!
+//! A route protects if it controls access, inspects or hides content, or refuses requests.
 
 use expression::Program;
 use gateway_core::support::violations::Violations;

@@ -8,6 +8,32 @@
 //! whole, and a processor may change any header, so some harmless routes of teams are refused. The
 //! controller closes an offending rule from Kubernetes, which stays open until the controller can
 //! change the config.
+//!
+//! Writers include splits, mirrors, steps, and the `headers` and `token` of upstreams. If the
+//! required policy does the first thing, a route must not do the second:
+//!
+//! - Authenticates, or checks a client certificate: change the headers that identify the caller
+//!   afterwards.
+//! - Sets or removes a request header: set it afterwards, or remove a header that was set.
+//! - Changes a query parameter or the request body: change the same afterwards.
+//! - Sets a request header or query parameter by `transform`: have a step that omits it. A step's
+//!   `send` must also not name a header that the policy removes.
+//! - Parses the request body: change its `Content-Type` or `Content-Encoding` afterwards, unless a
+//!   `transform` or step replaces every body.
+//! - Changes the response body: change the body first, copy from it into headers, change its
+//!   `Content-Type` or `Content-Encoding`, or use `compose`.
+//! - Sets or removes a response header: have a policy that changes it afterwards, as `cors` does
+//!   after a `transform`. A route's `response.headers` run before all policies, so they can't undo
+//!   it.
+//! - Removes or replaces a header: read it first in an expression, also by a computed name or from
+//!   a step.
+//! - Decides by the status or a header of the response, as a `transform` without `when` does:
+//!   change that status or header first.
+//! - Is an `ext-proc`: change any request header or body that the processor could change.
+//!
+//! The platform's upstreams, authentication policies and `ext-proc` get only a warning, whichever
+//! route uses them. A required `ext-proc` closes no rule from Kubernetes: the rule's filters can't
+//! change the request headers that the processor has changed, but can add others.
 
 mod writers;
 

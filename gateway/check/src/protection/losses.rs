@@ -1,5 +1,8 @@
 //! Decides whether a request loses a protection. The searches only supply pairs of routed requests:
 //! a *guarded* one, and an *open* one that may get past its protections.
+//!
+//! The fixed 4xx response of a fallback route counts as a protection only when that route is
+//! deleted or changed.
 
 use std::{
     cell::RefCell,

@@ -1,6 +1,9 @@
 //! Finds the members that a policy no longer hides, because another policy moves them first. After
 //! `{'data': body}`, a removal of `ssn` misses `data.ssn`. A policy also stops hiding members if
 //! the route or another policy changes what its condition reads.
+//!
+//! The last `transform` of a route gets a response first. It counts as a loss to add, edit or
+//! remove a policy that changes what the condition reads.
 
 use std::collections::BTreeSet;
 

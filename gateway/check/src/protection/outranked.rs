@@ -2,6 +2,11 @@
 //!
 //! A [`HostMatch`] is one match of a route on one of its hosts. Its competitors are the host
 //! matches that may match the same requests.
+//!
+//! A route for a part of the protected requests is an exception, and no overlap: a longer path, or
+//! the same path with fewer methods, one host or one port. A header, a query parameter or a scheme
+//! makes no exception, because any client can choose them. Nor does a regex beside a protected
+//! prefix.
 
 mod growth;
 

@@ -1,4 +1,7 @@
 //! Decides whether a policy keeps out all callers that another policy keeps out.
+//!
+//! It does only if it has the same settings or stricter `allow` and `deny` lists, or is a member of
+//! the replaced `any-of`.
 
 use base::{address_set::AddressSet, cidr::Cidr};
 use model::{AccessList, Config, Kind, Name, ObjectSchema, Policy, PolicyCatalog};

@@ -1,6 +1,8 @@
 //! The lingering close: the gateway shuts down writing, and discards what the client still sends.
 //! Closing a socket with unread data would reset the connection, and the client might lose its
 //! response (RFC 9112, section 9.6).
+//!
+//! A refused HTTP/1.1 upload is discarded for up to 30 s.
 
 use std::{
     cell::Cell,

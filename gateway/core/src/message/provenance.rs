@@ -1,4 +1,17 @@
 //! Records which targets a response came from, so that a cache can tell when it is outdated.
+//!
+//! A stored response is used only while the route's config leads to the entry of `targets` that it
+//! came from. A composed response is dropped with any of its parts. These changes drop responses:
+//!
+//! - All of the route: a change of the `cache` policy, the route's action, or a secret that the
+//!   route sends. Also a weight that changes to or from 0, if `upstreams` has `when`, `respond`,
+//!   `request` or `response`.
+//! - Those of an upstream: a change of its `headers`, `tls` or `token`, or of a secret in them.
+//!   Also if its weight becomes 0, or its canary fails or is aborted.
+//! - Those of an entry of `targets`: it is removed, gets the weight 0, or gets another address,
+//!   service, network or priority.
+//! - Those of a registry's services: a change of the registry or its secret, as soon as it lists
+//!   their instances again.
 
 use smallvec::SmallVec;
 

@@ -29,6 +29,9 @@
 //!
 //! Why not defaults that ignore the machine's memory: they would let an attack end a small
 //! container, or would waste a large machine.
+//!
+//! A request costs 16 KiB, its headers, and buffered body data: about 300 KiB for a stalled
+//! download.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc};
 

@@ -10,6 +10,11 @@
 //!
 //! A host is *lost* when its last certificate is removed. Lost hosts are remembered, so that
 //! operators can be warned if clients still ask for them.
+//!
+//! Among the candidates that a client supports, the gateway prefers one that is valid now, then one
+//! that is not self-signed, and then the one that expires last. A wildcard replaces an invalid
+//! certificate only if it has the same `client` and `min_version`, and neither is generated.
+//! Otherwise the invalid one stays in use.
 
 use std::{
     cmp::Reverse,

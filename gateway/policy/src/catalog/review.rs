@@ -1,4 +1,14 @@
 //! Finds fields of policies that compile, but would not work as intended.
+//!
+//! A new or changed policy is refused for these kinds of fields:
+//!
+//! - A wildcard where names are compared exactly: `x-auth-*` in `take` or `remove`, `ANY` in
+//!   `methods`, `guest:*` in `scopes` of a `deny` rule, `$.password` in `edit`.
+//! - An empty list that would mean "all": `allow` of `ip`, `query.only` of `cache`.
+//! - A field that another field cancels: `allow` within a wider `deny` of `ip`, `session.idle`
+//!   above `session.lifetime`, `partition_after` without `on_partition`.
+//! - A claim that is never there: `groups: claims.roles`, if `session.claims` or `take` lacks
+//!   `roles`.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,9 @@
 //! Answers plain HTTP requests for routes that authenticate, before a policy asks for a password or
 //! accepts a key.
+//!
+//! A browser that opens a page gets 308 to port 443, or to the port of `proxy_tls` if its URL names
+//! the port of `proxy`. Other clients get 403, and `gwctl doctor` reports them if they have sent a
+//! credential.
 
 use std::net::SocketAddr;
 

@@ -2,6 +2,11 @@
 //!
 //! Floods are limited by [`Allowance`]s: useful requests earn credit, and useless ones spend it.
 //! One allowance is for cancelled requests, and one for header blocks that open no stream.
+//!
+//! A request above `http2_streams_max` gets `REFUSED_STREAM`. A slow request ends alone, with
+//! `RST_STREAM`, and the others continue.
+//!
+//! A head that decodes to more than 4 times `head_bytes_max` ends the connection.
 
 use std::{
     future::poll_fn,

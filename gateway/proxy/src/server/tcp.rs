@@ -22,6 +22,9 @@
 //!
 //! Routing by host may refuse TLS 1.1 and older, and can't read the encrypted name of ECH. STARTTLS
 //! needs a separate listener. The gateway copies data through its own buffer, without `splice(2)`.
+//!
+//! If a route can't connect to any target, the node logs a warning, at most once in 10 s for each
+//! reason.
 
 pub(crate) mod explain;
 pub(crate) mod hello;

@@ -3,6 +3,9 @@
 //! Browsers cache an answer for the whole URL. So the router also routes the usual methods, and
 //! tells the policy which of them it decides for (`PreflightScope`). Why not allow only the
 //! requested method: the Gateway API's conformance tests expect the whole list.
+//!
+//! If GET, HEAD or POST of the URL lacks the policy, browsers may not cache the permission to send
+//! headers.
 
 use base::regex::with_time_limit;
 use gateway_core::message::{matcher::Head, preflight, reading::Reading};

@@ -4,6 +4,14 @@
 //! If the config sets such a header, targets may trust its value. So it is dropped after routing,
 //! also on other routes, which may lead to the same targets. A header that a team or a namespace
 //! of Kubernetes sets is dropped only on its own routes, so that it can't break the APIs of others.
+//!
+//! `ext-proc` can set any header, so it counts as setting all credentials. Further exceptions are:
+//!
+//! - A policy can read its credential from such a header if no target gets the client's value: the
+//!   policy hides its only credential, or the route or an authentication policy replaces the
+//!   header.
+//! - A route that sets the header to a secret affects no other route. Nor do an upstream's
+//!   `headers`.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -10,6 +10,13 @@
 //! - The target gets the path as sent, or a redirect from `/login` to `/login/` would loop. Only a
 //!   target that this spelling would not have reached gets the route's case, because nobody has
 //!   published its `/PUBLIC`.
+//!
+//! The client gets 400 if no route can safely take the spelling:
+//!
+//! - Two routes claim it, and each has a protection that the other lacks.
+//! - The route for the client's spelling decides about access by the path, as `forward-auth` does.
+//! - A redirect or a fixed response takes the protected route's own spelling.
+//! - The path differs from a regex outside its literal segments, and a policy reads the path.
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 

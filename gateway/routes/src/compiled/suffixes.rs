@@ -5,6 +5,9 @@
 //! protected `/app`. So only fixed errors and protections of access count, and a match that names
 //! the suffix keeps its path. On another target, a policy counts only for the formats of data. It
 //! must count for these, or a blue-green release would open `/users.json`.
+//!
+//! A team or namespace guards the suffix of another owner only on the same target. A requirement
+//! with a policy of access or a `transform` covers a suffix too, unless it is in `except`.
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
 use http::Method;

@@ -1,4 +1,7 @@
 //! Records the outcome of an attempt in the health of its target.
+//!
+//! Without `slow` or `rate`, a response timeout does not count if the target has served another
+//! request of this node in the second half of the wait.
 
 use std::{fmt, rc::Rc, sync::Arc, time::Duration};
 

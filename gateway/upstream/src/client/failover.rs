@@ -14,6 +14,10 @@
 //!
 //! Why not a fixed limit: a short one fails requests when all targets are busy. A long one for the
 //! last target lets them hang if that target is dead.
+//!
+//! A request probes one more target each second. A move is a retry, so requests without retries or
+//! with a sticky session stay. `timeout.attempt` and `timeout.request` end the wait early. The wait
+//! counts as a failure only if the target has completed no connection and no request in that time.
 
 use std::{cell::Cell, future::poll_fn, sync::atomic::Ordering::Relaxed, task::Poll};
 

@@ -1,5 +1,8 @@
 //! Held targets: addresses that stay in use for a while, although their source has lost all of its
 //! targets at once.
+//!
+//! A failed connection drops a held target of a registry, because its address may have been given
+//! away.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 

@@ -11,6 +11,10 @@
 //! For example, Tomcat works on 20 streams at a time, and nginx ends the connection for one long
 //! URL. A worker opens up to 64 connections. A request with a head above 8 KiB gets its own
 //! connection even then.
+//!
+//! With `limits.connections`, a worker's limit is its part of half of that number. At the limit, a
+//! request takes the least busy connection, or waits if all are full. A request with a head above 8
+//! KiB is not retried, and does not count against the target.
 
 use std::{
     cell::{Cell, RefCell},

@@ -12,6 +12,8 @@
 //! round trip, and only after the client has taken half of the window within a round trip.
 //!
 //! The window of an HTTP/2 connection is at most 32 MiB by default, which only slow clients use.
+//!
+//! The window grows from a round trip of 10 ms on, and by up to 16 MiB.
 
 use std::{
     cell::{Cell, RefCell},

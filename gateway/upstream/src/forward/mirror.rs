@@ -1,4 +1,6 @@
 //! Mirroring: sends copies of requests to other upstreams, and ignores the responses.
+//!
+//! Each worker has at most 256 copies in flight, and drops further ones.
 
 use std::{rc::Rc, sync::Arc};
 

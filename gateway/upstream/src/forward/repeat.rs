@@ -1,4 +1,7 @@
 //! Decides whether a request may be sent again after a target has received it, and saves its body.
+//!
+//! A worker keeps at most 64 MiB of bodies for retries. Above that, requests with bodies are not
+//! retried.
 
 use gateway_core::client::{replay::Replay, upload::RequestBody};
 use http::{Request, StatusCode};

@@ -4,6 +4,9 @@
 //! Nodes can share the work: only `checkers` nodes are responsible for a target, and they publish
 //! their results. Another node skips its check while these results are healthy and its own requests
 //! succeed. Only a node's own checks change the health of the target on that node.
+//!
+//! A check is skipped if `limits.connections` is reached. A check that times out still passes if
+//! the same port has served a request of this node meanwhile.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,4 +1,7 @@
 //! Exports answers, and adopts answers from an earlier process or from other nodes.
+//!
+//! A node that has no targets from a registry asks the other members, and its requests wait for the
+//! first answer.
 
 use std::sync::atomic::Ordering::AcqRel;
 

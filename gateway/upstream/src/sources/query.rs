@@ -1,4 +1,6 @@
 //! Answers the DNS query of a target, with the addresses and their TTL.
+//!
+//! If the lookup of a host in an SRV record fails, its addresses come from the additional section.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

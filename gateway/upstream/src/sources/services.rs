@@ -5,6 +5,10 @@
 //! Targets that register themselves (leases) have a separate hold. They are replicated, so the
 //! leader decides for all nodes. Here each node has its own answers, and must decide without a
 //! leader.
+//!
+//! Guards and `gwctl doctor` don't blame a revision for errors that begin with a later change of
+//! the targets from a registry or a lease. If there were too few requests to tell, the guard ends
+//! undecided.
 
 use std::{
     collections::HashMap,

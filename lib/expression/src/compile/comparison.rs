@@ -1,4 +1,8 @@
 //! Warns about comparisons of a variable with a constant that it never matches.
+//!
+//! Bodies, claims and most variables of loops are not checked. In a rule of `authorize`, and in the
+//! `when` of an entry in `upstreams` that refuses requests, such a constant is an error. A regex
+//! only gets the warning, because its other alternatives may work.
 
 use regex_syntax::hir::{Hir, HirKind, Look};
 

@@ -12,6 +12,8 @@
 //! Why not a hold that a success refunds: it would refuse good requests that come together, and
 //! cause pushes. Why not [`Limiter::acquire`] with the cost 0: it adds a key for each visitor, and
 //! still admits at exactly the limit.
+//!
+//! After a node was killed, `gwctl limits` may find a ban only once its client has tried again.
 
 use super::Limiter;
 use crate::{Request, Shortage, Timestamp, log::Kind};

@@ -2,6 +2,9 @@
 //!
 //! With split-horizon DNS, the node's resolver sees other zones than the authority, or none. So the
 //! server that gets the updates is asked first, and a failed lookup never ends an order.
+//!
+//! A CNAME record at `_acme-challenge.HOST` is followed, unless a wildcard CNAME gives the other
+//! names there the same target.
 
 use std::time::Duration;
 

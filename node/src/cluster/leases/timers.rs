@@ -3,6 +3,9 @@
 //! A lease normally ends when its host has not renewed it within its `ttl`. But if no host of the
 //! upstream renews, an outage of the registration path is the likelier cause. The lease is then
 //! *held*: its target stays in use, for at most the target's `hold` time.
+//!
+//! If no host of the upstream has renewed for half a `ttl`, expired targets stay for `hold`, or for
+//! one more `ttl` once other hosts renew again.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 

@@ -1,5 +1,13 @@
 //! Decides whether an edit of the rules ends a protection. A rule counts as kept if one new rule
 //! matches all of its requests. Each operand of `||` in `when` counts as a rule of its own.
+//!
+//! A `when` in `deny` may be widened with `||` or a longer list after `in`, and a `when` in `allow`
+//! narrowed with `&&` or a shorter list.
+//!
+//! A rule is for everybody if it can match without a test of the caller, the client's address or a
+//! secret. For example, `request.path == '/admin' ? caller.subject == 'ann' : true` admits
+//! everybody on other paths. A test that only excludes some senders, such as
+//! `request.address != '192.0.2.1'`, is for everybody too.
 
 use std::collections::BTreeSet;
 

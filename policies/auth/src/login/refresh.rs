@@ -1,4 +1,6 @@
 //! Refreshes the tokens of sessions (OpenID Connect Core, section 12).
+//!
+//! A new ID token replaces all claims, except those from a UserInfo endpoint that fails this time.
 
 use std::{
     fmt,

@@ -1,4 +1,6 @@
 //! Access tokens of the gateway itself, for requests to targets (RFC 6749, section 4.4).
+//!
+//! A 401 of a target starts a renewal, with a backoff of up to 10 minutes.
 
 use std::sync::Arc;
 

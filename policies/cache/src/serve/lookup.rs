@@ -3,6 +3,9 @@
 //!
 //! A [`Page`] holds the variants that are stored under one key. A [`Fetch`] is a request to the
 //! target whose response other requests wait for (request collapsing).
+//!
+//! A node refreshes up to 1,024 stale responses in the background. Beyond that, a request waits for
+//! its own revalidation.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 

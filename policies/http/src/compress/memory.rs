@@ -1,4 +1,6 @@
 //! The memory budget for encoders. If it is used up, responses are not compressed.
+//!
+//! An open response needs about 0.4 MiB for gzip, 3.4 MiB for br and 1.9 MiB for zstd.
 
 use std::sync::Arc;
 

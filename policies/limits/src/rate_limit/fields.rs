@@ -11,6 +11,8 @@
 //!
 //! They are created for each response, so this code avoids work: constant parts are built once, and
 //! most values need no allocation.
+//!
+//! `r` is what this node knows, and other nodes report their requests in batches.
 
 use std::time::Duration;
 

@@ -33,6 +33,8 @@
 //!
 //! A request reserves a token for every 4 bytes of text, about 30 bytes of an inline PDF, or 256
 //! bytes of inline media.
+//!
+//! Targets get `Accept-Encoding: identity`. A compressed response costs the reservation.
 
 mod endpoint;
 mod reported;

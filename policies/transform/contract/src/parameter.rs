@@ -3,6 +3,9 @@
 //! The formats follow OpenAPI's `style` and `explode`. For example, a list is `ids=1,2`, or
 //! `ids=1&ids=2` if it is exploded. [`Shape::split`] says how `ids=1%2C2` is read, and [`Reading`]
 //! how `ids=1%2C2,3` is.
+//!
+//! An encoded comma separates elements, as in `fields=id%2Cname`, unless their `enum`, `const` or
+//! `pattern` has a comma. Beside plain commas, as in `name,a%2Cb`, both readings must be valid.
 
 use std::{borrow::Cow, collections::hash_map::Keys};
 

@@ -1,4 +1,8 @@
 //! Classifies the bodies that a mapping can't parse, by how they could show removed members.
+//!
+//! A download that is larger than `max` passes unless it begins as JSON, which gets 502. A request
+//! for a range gets the whole download, unless the policy has `larger: pass`. The target's type
+//! counts even if the config sets another one.
 
 use base::media_type;
 use bytes::Bytes;

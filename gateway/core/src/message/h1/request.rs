@@ -1,4 +1,14 @@
 //! Parses the head of a request from a client (RFC 9112, section 3).
+//!
+//! To prevent request smuggling, the gateway refuses requests with
+//!
+//! - malformed line ends, header lines or chunks,
+//! - a `Content-Length` that is repeated, signed, not a number, or next to a `Transfer-Encoding`,
+//! - a `Transfer-Encoding` that is repeated, not exactly `chunked`, or in HTTP/1.0,
+//! - no `Host` header, two of them, an invalid one, or a different host than in the URL,
+//! - the method CONNECT, a method with lower-case letters or more than 64 bytes, or a TRACE with a
+//!   body,
+//! - `#`, a space, a control character or invalid UTF-8 in the URL.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Method, Request, Uri, Version, request::Parts};

@@ -7,6 +7,9 @@
 //! Some targets also decode twice, and some drop parameters (`;v=1`) before or after decoding. For
 //! a route with `raw_path`, the gateway takes or leaves out each such step, which gives up to 32
 //! readings. A fixed list of readings would miss combinations such as `/%2F;a%2Fb/admin`.
+//!
+//! `%0A` is refused at the end of a path, and in a path that a regex matches, because regex engines
+//! disagree about line feeds.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,7 @@
 //! Compiles the fixed responses of `respond`.
+//!
+//! From an entry of `upstreams`, gRPC clients get a 5xx as `UNAVAILABLE`, and 504 as
+//! `DEADLINE_EXCEEDED`.
 
 use bytes::Bytes;
 use gateway_core::{

@@ -1,5 +1,7 @@
 //! Finds the keys and endpoints of an identity provider by its discovery document (OpenID Connect
 //! Discovery, section 4; RFC 8414, section 3).
+//!
+//! Discovery follows no redirect to another origin.
 
 use base::url::{Url, has_scheme};
 use bytes::Bytes;

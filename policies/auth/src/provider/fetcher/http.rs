@@ -1,4 +1,6 @@
 //! Sends requests to identity providers.
+//!
+//! All requests honour `Retry-After`, for up to a minute.
 
 use std::{
     cell::RefCell,

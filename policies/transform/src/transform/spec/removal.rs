@@ -1,4 +1,20 @@
 //! Decides whether a policy removes members of bodies, and whether an edit of the policy ends that.
+//!
+//! A *mask* in `edit.set` or `merge` counts as a removal. It is one of these, while any other
+//! value, such as `false` or `body.price * 100`, counts as a new member:
+//!
+//! - a placeholder: `null`, `''`, `[]`, `'***'`, `'xx-xx'`, `'[REDACTED]'`,
+//! - a part of the member itself: `card: "body.card.substring(12)"`,
+//! - a value from the caller: `owner: caller.subject`.
+//!
+//! These edits end the protection:
+//!
+//! - A removed member passes again, as with `body: body`, or with an `edit.set` that reads the
+//!   member.
+//! - `body` copies a whole object instead of some members.
+//! - `body` uses a member differently that it only showed in part, as with another `filter`.
+//! - `when` may hold for fewer messages.
+//! - More bodies pass unchanged, as with `larger: pass`, `invalid: pass` or `other: pass`.
 
 use expression::{Comparer, Edit, MemberUse, ParsedExpression, Step, Value, parse_path};
 use policy::BodyMembers;

@@ -23,6 +23,11 @@
 //! | after the first `max` bytes | real files must pass, and an attacker can append a field to one |
 //! | with binary bytes or line breaks, in a file that doesn't begin like a form | a tar archive of HTML pages has such fields: `&page=2">`, and then `<script>` |
 //! | with only short texts between binary bytes | random bytes have such fields, and would cause false positives |
+//!
+//! The content decides, also within gzip, zstd and the `aws-chunked` of S3 clients. A file that has
+//! no type, or that begins like a form, is searched for form fields in its first `max` bytes. Text
+//! without a type is inspected as a form, JSON or XML. Other text with line breaks, such as CSV, is
+//! a file if it is larger than `max`.
 
 use memchr::{memchr_iter, memmem};
 
