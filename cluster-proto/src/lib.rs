@@ -1,4 +1,11 @@
 //! The protocol between nodes, and conversions between its messages and the types in `model`.
+//!
+//! Input from other nodes reaches a library only within these limits:
+//!
+//! - A call of a member (`tonic`, `prost`, `bincode`, `serde_json`, `zstd`) has 72 MiB and
+//!   1,000,000 fields. An answer with statistics has 8 MiB, and 32 MiB unpacked.
+//! - A join request (`tonic`, `x509-parser`) has 4 KiB, with a certificate request of 1 KiB.
+//! - `chitchat` gets only authenticated datagrams, of 256 KiB unpacked, with 1 KiB for a value.
 
 pub mod codec;
 pub mod convert;

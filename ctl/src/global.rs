@@ -1,4 +1,7 @@
 //! The global options, and the client that they select.
+//!
+//! `--socket` refuses `--token`, `--token-file` and `--ca`. A context with a socket refuses the CA
+//! of another cluster in `--ca` or `PHALANX_CA`, with exit code 4.
 
 use std::{
     io::{self, IsTerminal},

@@ -3,8 +3,18 @@
 //! Each module imports only from those after it: `cli`, `command`, `global`, `client`, `output`,
 //! `input`, `error`, `text`.
 //!
-//! [`Cli::run`] dispatches to a module of `command`. docs/inside/life-of-a-change.md follows `gwctl
-//! route add` from here to the data plane.
+//! [`Cli::run`] dispatches to a module of `command`. For example, `gwctl route add` takes these
+//! steps, and docs/inside/life-of-a-change.md follows it from there to the data plane:
+//!
+//! - All kinds of objects share `add`, so `command/route.rs` continues with `Verbs::run`
+//!   (`command/object.rs`) and `Put::run` (`command/object/put.rs`).
+//! - `apply_options` calls `RouteSpec::change`, which translates the options to JSON. Then it
+//!   applies `--remove`, `--set` and `--add`.
+//! - `prepare_object` creates a `PUT` with `If-None-Match: *`. But `--to` also creates an upstream,
+//!   so `prepare_with_upstream` then puts both objects into one document for `POST /v1/apply`.
+//! - `send` in `client.rs` adds an idempotency key, and uses the first node that it can reach.
+//! - `GuardOptions::report` in `command/write.rs` prints the changes, and waits for the verdict if
+//!   the change has a guard.
 
 // These macros panic if the output cannot be written.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]

@@ -3,6 +3,31 @@
 //!
 //! A test of each check injects a violation that the check must find. The numbers are those in
 //! docs/inside/reliability.md.
+//!
+//! Promises 1 to 13 have their checks here. These tests cover the promises:
+//!
+//! - Promise 1: `tests/chaos/tests/faults/power.rs`; the simulation;
+//!   `tests/tests/clusters/consensus/node_failures.rs`.
+//! - Promise 2: the simulation; every run of the fault matrix.
+//! - Promise 3: histories, with transactions on two routes and reads of all routes.
+//! - Promise 4: histories, in which unknown outcomes stay unknown; `tests/src/written.rs`.
+//! - Promise 5: `tests/tests/clusters/consensus/partitions.rs`, `node_failures.rs`;
+//!   `tests/chaos/tests/faults/containers`.
+//! - Promise 6: every run of the fault matrix; `tests/tests/clusters/security/key_revocation.rs`,
+//!   `consensus/basics.rs`.
+//! - Promise 7: the simulation.
+//! - Promise 8: the fault matrix, which sends joins and removals twice;
+//!   `tests/tests/clusters/consensus/basics.rs`.
+//! - Promise 9: `tests/chaos/tests/faults/full.rs`.
+//! - Promise 10: `raft/src/tests/crash.rs`; `tests/tests/clusters/consensus/node_failures.rs`; the
+//!   fault matrix.
+//! - Promise 11: every run of the fault matrix, at its end;
+//!   `tests/tests/clusters/consensus/backup_restore.rs`, also from a member of a lost majority.
+//! - Promise 12: the fault matrix in containers; `tests/chaos/tests/faults/containers`;
+//!   `tests/tests/clusters/proxy/floating/takeover.rs`.
+//! - Promise 13: every run of the fault matrix.
+//! - Promise 14: the fault matrix (`tests/chaos/src/releases.rs`);
+//!   `tests/tests/clusters/consensus/files.rs`.
 
 mod atomic;
 mod autonomy;

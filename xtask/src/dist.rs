@@ -1,4 +1,6 @@
 //! `cargo xtask dist`: builds and tests the release artifacts.
+//!
+//! The tests of a release restart, scale and upgrade the Helm chart in a real Kubernetes.
 
 mod chart;
 mod checksums;

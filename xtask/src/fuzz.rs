@@ -1,4 +1,7 @@
 //! `cargo xtask fuzz`: runs the targets in `tests/fuzz/` with libFuzzer.
+//!
+//! No input reaches some lines of the parsers, such as the code that reads a socket or issues a
+//! token.
 
 mod coverage;
 

@@ -1,4 +1,12 @@
 //! Translates declarative Kong configs, such as `kong.yml` and decK exports.
+//!
+//! Among others, these close a route:
+//!
+//! - `maximum_expiration`, `include_consumer_groups`, plugins of consumer groups, and the removal
+//!   of JSON fields from responses
+//! - `tls_verify_depth`, or a CA certificate that the file lacks
+//! - a plugin of a consumer that the file lacks
+//! - a limit per consumer with `--issuer`, whose tokens have no consumer
 
 mod auth;
 mod change;

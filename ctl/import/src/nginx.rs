@@ -1,4 +1,6 @@
 //! Translates configs of nginx.
+//!
+//! The `default_server` gets unknown hosts, but refuses the hosts of servers that are left out.
 
 mod access;
 mod addresses;

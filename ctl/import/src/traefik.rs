@@ -2,6 +2,17 @@
 //!
 //! Traefik ignores the case of option names, so all keys are converted to lower case when read. A
 //! *qualified* name includes its provider, as in `auth@file`.
+//!
+//! Among others, these close a route:
+//!
+//! - `forwardAuth` with `authResponseHeadersRegex`, `forwardBody`, `preserveRequestMethod` or
+//!   certificates, or after a change of the path or of headers
+//! - `ipAllowList` and limits with `ipStrategy`, `parentRefs`, and middlewares of services
+//! - `minVersion: VersionTLS13` in other TLS options than the default ones, or in a config without
+//!   certificates
+//! - `cipherSuites` and `curvePreferences`, if nodes accept further ones
+//! - entry points that refuse `encodedCharacters`, have `maxHeaderBytes` below 64 KiB, or redirect
+//!   other than from HTTP to HTTPS
 
 mod entry_point;
 mod env_file;

@@ -1,4 +1,6 @@
 //! `gwctl login` and `logout`: get an admin token through single sign-on, and delete it.
+//!
+//! If `--ca` names another CA than the context of `--context` has, the exit code is 4.
 
 mod code;
 

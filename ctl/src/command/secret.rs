@@ -1,4 +1,7 @@
 //! `gwctl secret`: stores secrets, and lists their names.
+//!
+//! Without `--verbatim`, `set` refuses quotes, `NAME=` and comments. The cluster refuses a public
+//! key as the key of an HMAC.
 
 use std::{
     fs::File,

@@ -10,6 +10,10 @@
 //! 5. [`client_body`] streams the response, and then counts and logs the exchange.
 //!
 //! docs/inside/life-of-a-request.md describes the whole path, from the listener to the target.
+//!
+//! `handle` calls `respond`, `run_hooks` and `finish`. `respond` calls `admit`, `route` and
+//! `serve`, and `serve` calls `authorize` and then the action. All but `handle` are methods of
+//! `Flow`.
 
 mod admit;
 pub(crate) mod authorize;

@@ -8,6 +8,11 @@
 //!
 //! With 9,600 requests a minute on three nodes, an entry holds about 100 requests (1/32 of the
 //! node's even part of the limit), or all within 0.12 s (1/512 of the window).
+//!
+//! Requests that share an entry expire with the first one, so never late.
+//!
+//! An excess becomes a debt when its entries expire. The key is refused until the limit would have
+//! allowed the excess. If the log shows that a node has missed pushes, the excess is forgiven.
 
 mod debt;
 mod holds;

@@ -5,6 +5,9 @@
 //! caller owns the socket. `repair` resends lost pushes, and `reservation_round` asks the peers
 //! about a request that waits. If this node has missed too much, the caller fetches a snapshot: see
 //! [`Lag`].
+//!
+//! Pushes are numbered, so a receiver that sees a gap asks for the missing ones. A client at the
+//! very end of a rate limit can outrun the push of a refund.
 
 mod repair;
 mod reservation_round;

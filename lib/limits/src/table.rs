@@ -4,6 +4,8 @@
 //!
 //! No timer removes idle keys. A shard sweeps them when it has doubled, so the work is proportional
 //! to the requests. If that frees too few slots, the shard evicts keys.
+//!
+//! A key takes one more slot for every 20 entries in its log.
 
 use std::{
     cmp::Reverse,

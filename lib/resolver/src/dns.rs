@@ -2,6 +2,10 @@
 //!
 //! Why not hickory's options: its pool has one timeout for all servers and stops at REFUSED, its
 //! search continues after any error, and it takes the error of one family for an empty answer.
+//!
+//! Name servers are asked in order: the next one after an error or 2 s, and sooner while a server
+//! stays silent. A server gets up to its `timeout` if it was slow lately, or if the target has
+//! addresses.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 

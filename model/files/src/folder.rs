@@ -1,4 +1,7 @@
 //! Finds the YAML and JSON files of a directory.
+//!
+//! A file such as `a.yaml.bak` is refused, because `--prune` would delete its objects if it were
+//! ignored.
 
 use std::path::{Path, PathBuf};
 

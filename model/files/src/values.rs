@@ -10,6 +10,8 @@
 //!
 //! Nodes know nothing about files and values. `gwctl` merges all files into one JSON document, and
 //! finds the file and line of an error from the path that the node returns.
+//!
+//! A value that is null counts as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

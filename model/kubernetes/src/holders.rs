@@ -13,6 +13,11 @@
 //!
 //! The routes get their record with the first change at feature level 4. Below that level, a kind
 //! of route that can't be listed can stop all changes, if a listener stays by such routes.
+//!
+//! The status must be of the current generation. So a listener without a record is refused after a
+//! restore without statuses, or if its Gateway is edited while the leader changes. When such a
+//! listener is deleted, a namespace that supplied its route or Secret can take the hostname with a
+//! forged status.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -20,6 +20,9 @@
 //! While a kind can't be listed, the served config stands in for it. With a stale list, a new route
 //! could miss its BackendTLSPolicy, or keep a withdrawn grant. Backends and certificates are held,
 //! but not whole routes, so a new policy applies and a new route claims its requests.
+//!
+//! Changes that don't need that kind apply. But nothing changes while a listener selects namespaces
+//! by labels, and those can't be listed.
 
 mod changes;
 mod cluster;

@@ -7,6 +7,11 @@
 //!
 //! `join_through` in `run/forming.rs` calls [`join()`], and then starts the node as a member.
 //! [`JoinService`] is the other side of the protocol.
+//!
+//! `gwctl cluster join` (`admin/api/cluster.rs`) and the setting `bootstrap` (`run/bootstrap.rs`)
+//! both lead to `join_through`. The request also has the addresses of the node. Once the node has
+//! stored its identity, `become_member` in `run/member.rs` starts Raft and gossip, and the leader's
+//! loop adds the node to the Raft group.
 
 mod calls;
 mod group;

@@ -4,6 +4,19 @@
 //! `build` compiles the config, and `request` runs for each request. [`Identity`] has the steps
 //! that authentication policies share. `exchange.directory` looks up keys and consumers in the
 //! compiled config, so a request needs no IO.
+//!
+//! `lib.rs` adds the type to the catalog. The proxy's `run_policies` calls `request`, which takes
+//! these steps:
+//!
+//! - `check_request` (`identity.rs`) refuses forged cross-origin requests. If the policy says so,
+//!   it also refuses requests while the node is partitioned.
+//! - `find` (`credential_source.rs`) reads the key from the request.
+//! - `find_key` asks the compiled config, which finds a key by its HMAC
+//!   (`gateway/routes/src/compiled.rs`). The keys of other owners stay hidden.
+//! - `identify_owner` checks that the key has not expired, and that its consumer is enabled.
+//!   `check_allowed` applies the field `allow`.
+//! - `admit` (`identity.rs`) hides or forwards the key, records the caller for later policies, and
+//!   puts the consumer's name into a header for the target.
 
 use std::{borrow::Cow, sync::Arc};
 

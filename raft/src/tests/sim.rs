@@ -9,6 +9,9 @@
 //! There are kills and power failures at any disk operation, full disks, partitions, lost and late
 //! messages, joins and removals. The simulation checks the responses to clients, the promises 1, 2
 //! and 7 of docs/inside/reliability.md, and that all nodes agree at the end.
+//!
+//! Clusters start with 1 to 6 nodes, unless `PHALANX_NODES` is set. `cargo xtask test` runs four
+//! seeds.
 
 mod callers;
 mod client;

@@ -2,6 +2,18 @@
 
 With `--libmodsecurity`, this also compares which requests the node and libmodsecurity refuse. That
 needs the Python package `libmodsecurity`.
+
+These tests of CRS 4.28.0 fail through a node:
+
+- 39: the request is malformed or ambiguous, and is refused before the rule.
+- 26: the target does not get the attack. The node drops headers such as `X_Filename`, and
+  normalizes the URL.
+- 15: all methods and media types are allowed, and plain text is not inspected.
+- 6: the test expects Apache's joined headers, or a finding that the node reports later or not at
+  all, such as a sum of scores.
+
+Two attacks that only libmodsecurity refuses are not in this list: as in ModSecurity 2, `$` does not
+match before a final line break.
 """
 import base64
 import collections

@@ -1,5 +1,15 @@
 //! The faults that can be injected into a cluster. Each file has one fault, or a group of similar
 //! ones.
+//!
+//! Each fault declares its time limits, for example:
+//!
+//! | after | until | limit |
+//! |---|---|---|
+//! | the leader is killed or paused, or its syncs hang | there is a new leader | 5 s |
+//! | the leader's disk is full | there is a new leader | 10 s |
+//! | a restart, a partition, 30% packet loss or a damaged file | the node has caught up | 5 s |
+//! | a large change for a follower behind a thin link | the follower has caught up | 30 s |
+//! | a power failure of all nodes | every node serves clients | 10 s |
 
 mod clock;
 mod counts;

@@ -3,6 +3,8 @@
 //! Phalanx serves all HTTP routes on the same addresses, so importing a route from an internal
 //! listener would publish the route. Here, a *listener* is an entry of a Gateway's
 //! `spec.listeners`, and an *address* is an IP address and port on which it accepts clients.
+//!
+//! Without IP addresses, the import decides by the gateway's name, class and annotations.
 
 use std::net::{IpAddr, SocketAddr};
 

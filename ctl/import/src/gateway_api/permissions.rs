@@ -2,6 +2,9 @@
 //!
 //! Manifests often leave the namespace to `kubectl`. An object without one passes all checks of its
 //! namespace.
+//!
+//! The import leaves out a route that no listener admits, and closes a route whose Namespace or
+//! `ReferenceGrant` is missing.
 
 use kubernetes::{AllowedRoutes, GrantSpec, Reference};
 use serde_json::{Value, from_value, json};

@@ -3,6 +3,9 @@
 //! nginx sends a *subrequest*, which finds its location like any other request, but skips the
 //! access checks. The auth service may decide by any part of it. So the policy must send the same
 //! path and headers, or else the route is closed.
+//!
+//! So the route is closed if the subrequest has `if`, `rewrite`, another method than GET, or a
+//! variable without an equivalent.
 
 use std::collections::BTreeMap;
 

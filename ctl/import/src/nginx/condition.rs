@@ -3,6 +3,9 @@
 //! Phalanx has no branches within a route. So an `if` becomes an additional rule with a narrower
 //! match, or an expression that refuses requests. A *passive* directive, such as `add_header`,
 //! doesn't influence who answers a request.
+//!
+//! A condition on `$http_host` closes its route, unless it redirects or refuses one host. Routes
+//! ignore the case and the port, as `$host` does.
 
 use base::regex::{Extent, Regex};
 use model::HostPattern;

@@ -2,6 +2,8 @@
 //!
 //! `location ~ \s` matches `/a%20b`, but its route does not. So the whole server refuses these
 //! escapes, which would otherwise reach a location with fewer checks.
+//!
+//! Such characters are a space, `#`, `<` or `é`, for example. Their escapes get 403.
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 

@@ -1,4 +1,7 @@
 //! Files that a config includes, and the output of `nginx -T`, which contains all of them.
+//!
+//! A missing file closes routes, but a glob may match nothing if its directory is next to the main
+//! file.
 
 use std::collections::{HashMap, HashSet};
 

@@ -2,6 +2,9 @@
 //!
 //! An `upstream` block of nginx is called a *pool* here, to tell it from the resulting upstream of
 //! Phalanx, which also has the timeouts and retries of a location.
+//!
+//! `proxy_next_upstream non_idempotent` is left out if the upstream has one target, which would get
+//! a POST twice.
 
 use model::Kind;
 use serde_json::{Value, json};

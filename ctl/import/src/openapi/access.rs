@@ -1,6 +1,10 @@
 //! Who may call an operation: its `security`, and the extensions of other gateways.
 //!
 //! An extension that may refuse requests closes the route, unless the upstream checks it.
+//!
+//! These are the extensions of gateways, such as `x-amazon-apigateway-auth` and `x-google-quota`,
+//! and others with a word such as `auth`, `roles` or `security` in their name. Those that refuse
+//! nothing, such as `x-kong-name`, close nothing.
 
 use super::security::{self, Checker, find_checker, is_open};
 use crate::{node::Node, output::Output, rule::Rule};

@@ -1,5 +1,7 @@
 //! Moves long lists of networks from policies `ip` to address lists, whose files are saved next to
 //! the document.
+//!
+//! Without `--save`, the networks stay in the policy if they fit.
 
 use base::cidr::Cidr;
 use model::{

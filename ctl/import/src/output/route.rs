@@ -2,6 +2,9 @@
 //!
 //! A rule with problems becomes a *closed* route. Such a route responds with 501 or forwards to
 //! the old gateway, and has its translated action in a comment, for the user to complete.
+//!
+//! A route with more than 64 hosts or matches becomes several routes, which share their policies
+//! and limits.
 
 use model::{
     Kind,

@@ -1,4 +1,7 @@
 //! Reads the file of `gwctl key import`, and refuses it if any line is not a key.
+//!
+//! Nothing is imported if a line looks like a title, a comment or a row of a table. `--verbatim`
+//! turns that check off.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Decodes bodies: their compression, and the character encoding of their text.
+//!
+//! `flate2`, `brotli`, `zstd` and `encoding_rs` do the work. The window of zstd may have 8 MiB, and
+//! that of Brotli 16 MiB.
 
 mod compression;
 

@@ -1,4 +1,17 @@
 //! Limits for clients, so that no client can exhaust this process.
+//!
+//! Each connection can hold buffers that no budget counts. This estimate adds up their default
+//! limits (docs/reference/security.md#memory):
+//!
+//! | for each connection | HTTP/1.1 | HTTP/2 |
+//! |---|---|---|
+//! | TLS to the client and the target | 200 KiB | 200 KiB |
+//! | the heads of one request and its response | 128 KiB | 128 KiB |
+//! | the body data of this request, and unsent writes | 320 KiB | 448 KiB |
+//! | frames that were read, and collected writes | | 160 KiB |
+//! | an unfinished head, decoded | | 256 KiB |
+//! | answers to 1,024 frames, which the client does not read | | 256 KiB |
+//! | sum | 0.6 MiB | 1.4 MiB |
 
 use std::{os::fd::RawFd, time::Duration};
 

@@ -1,6 +1,8 @@
 //! Writes the statuses of objects to the API server, in the background.
 //!
 //! A status is written with the object's `resourceVersion`, and only if it differs.
+//!
+//! Like `Programmed`, other changes of a status wait for all running nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

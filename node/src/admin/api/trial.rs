@@ -5,6 +5,9 @@
 //! freeze, the document may not affect an object that uses a secret. `Dependencies` finds the
 //! affected objects. A new kind of reference to a secret must be in
 //! `model/src/check/references.rs`.
+//!
+//! The same holds for objects that use a stored key, and for the consumers and groups of a token
+//! issuer.
 
 mod record;
 

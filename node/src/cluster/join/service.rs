@@ -5,6 +5,12 @@
 //!
 //! A request arrives at `join` in the implementation of [`Join`], and continues in
 //! [`JoinService::admit_or_forward`].
+//!
+//! The member also checks the protocol version. On the leader, `admit` checks the addresses, the
+//! token and the feature level, and proposes the node with `cluster_change`. The node's id is the
+//! index of this log entry. Applying the entry checks the token again, and counts its use (`admit`
+//! in `model/src/cluster/apply.rs`). The reply has the public keys of all members. A node that
+//! repeats its join with the same key gets the same id.
 
 use std::{
     net::{IpAddr, Ipv4Addr},

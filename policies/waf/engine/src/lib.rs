@@ -1,4 +1,8 @@
 //! The engine of the web application firewall.
+//!
+//! It reads bodies with `quick-xml`, `regex-automata`, and its own parsers for JSON, forms and
+//! multipart. They accept no DTD, and at most 128 levels, 20,000 values, 1,000 fields or parts, and
+//! 1 MiB of names.
 #![cfg_attr(
     not(test),
     deny(

@@ -7,6 +7,8 @@
 //!
 //! Why not one ring buffer: a scanner would empty it within seconds. Why not samples: the reported
 //! id would be missing.
+//!
+//! When the memory is full, requests older than an hour go first.
 
 use std::{
     cmp::Reverse,

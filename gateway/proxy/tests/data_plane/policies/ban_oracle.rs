@@ -2,6 +2,9 @@
 //!
 //! The reference reads no header and no response. It knows who sends each request, and what the
 //! request gets without a ban. No window ends during a test, so time does not matter.
+//!
+//! Clients are honest or guess, also behind shared addresses and proxies, and with forged headers.
+//! `cargo xtask long oracles` gives the oracle new seeds.
 
 use std::{
     collections::HashMap,

@@ -1,8 +1,22 @@
 //! The recorded data has every kind of file that a node writes. Otherwise no test would notice that
 //! a later build can't read it.
 //!
-//! docs/reference/compatibility.md lists the files that every later release must read. A release
-//! may discard these caches:
+//! Every later release must read these files (docs/reference/compatibility.md#stored-files):
+//!
+//! - `log/`, `snapshots/`: the config, keys, secrets, history, quota usage and members.
+//! - `files/`: the files of the config.
+//! - `high-water`: the position that the log must have reached, to detect lost writes.
+//! - `identity.json`: the node's id, certificate and private key.
+//! - `wrapped-key`: the key of an encrypted data directory.
+//! - `address.json`: the address that the node advertises.
+//! - `forming.json`, `joining.json`, `move.json`, `removed.json`: an unfinished `cluster init`,
+//!   join, move to a restored cluster, or rejoin.
+//! - `served.json`, `served-save.json`: the objects that came from the files of `gwnode serve`.
+//! - `quota-backlog`: the quota usage that the node could not commit before it stopped.
+//! - `traffic/`: the traffic statistics.
+//! - `gateway/spools/`: the log records that a sink has not confirmed yet.
+//!
+//! A release may discard these caches:
 //!
 //! - `store/`, `store-boot`: the applied state, for a fast start. The node rebuilds it from the
 //!   log.
