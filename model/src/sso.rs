@@ -3,6 +3,9 @@
 //!
 //! A grant for the pipelines of github.com or gitlab.com must require a repository or an owner. The
 //! check reads the compiled condition, and refuses it if in doubt.
+//!
+//! It accepts a test of a repository, an owner or `sub` by `==`, `in` or `startsWith`. A prefix
+//! must include the slash after the owner, as in `claims.sub.startsWith('repo:acme/')`.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},

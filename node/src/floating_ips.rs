@@ -7,6 +7,9 @@
 //!
 //! With `announcer`, each connection costs a `getsockname` call. With a floating IP, each node
 //! ticks 20 times a second.
+//!
+//! The last step of a handover takes at most 4 s, and closes the remaining connections. A new
+//! connection may wait up to 3 s in it.
 
 mod announcer_client;
 mod connections;

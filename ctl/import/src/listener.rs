@@ -4,6 +4,14 @@
 //! These addresses take the place of the listeners of the most public sites.
 //!
 //! A *site* is a part of the config with its own listeners, such as a `server` of nginx.
+//!
+//! Only the most public sites are opened:
+//!
+//! - Public addresses come before private addresses and host names, and these before loopback.
+//! - Ports 80 and 443 come before other ports. 8080 for HTTP and 8443 for HTTPS count as one port.
+//! - If two private addresses or two other ports compete, neither is opened.
+//! - A mere redirect or health check on port 80 does not close a site of nginx on port 8080, unless
+//!   that site listens only on loopback.
 
 use std::net::IpAddr;
 

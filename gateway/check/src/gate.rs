@@ -1,6 +1,33 @@
 //! The gate: refuses a change that ends a protection, unless its sender names what is lost
 //! (docs/design/config.md#the-gate). The leader calls it for each write, with the config that the
 //! write is committed on.
+//!
+//! These changes are losses:
+//!
+//! - A request reaches a target without a policy of access, `ext-proc`, a required policy, mTLS, a
+//!   fixed 4xx, or a `transform` that removes members. A route that answers by itself is no target.
+//! - Such a policy gets shadow mode, loses a `deny` entry, or gets an `allow` for everybody.
+//! - An address list in `deny` shrinks by half.
+//! - An edit ends a check: it removes `users`, `consumer`, `groups` or the audience, or sets
+//!   `on_failure: open`.
+//! - A caller leaves a group or consumer that `deny` names, or a group that a `when` restricts.
+//!   Leaving a group that `allow` names is no loss.
+//! - A composition begins to return all members of a step.
+//! - A TCP route takes the TLS connections of a protected host.
+//! - One policy of access replaces another, such as `jwt` for `api-key`. An equal or stricter
+//!   policy under another name is no loss.
+//! - `/users` becomes a redirect, and an open route still leads to `/users.json`.
+//! - There is a new overlap or bypass, also in a first `apply`, or more requests get through an
+//!   existing one. A gap that only stays is no loss.
+//!
+//! Reverts and rollbacks are judged like other changes. If another route covers a protected one, as
+//! a maintenance page does, changes beneath it are judged too.
+//!
+//! A quota that starts again at 0 is confirmed by its name. The name of a certificate confirms the
+//! end of mTLS for many routes, and the deletion of the ACME account of a binding key. `unchecked`
+//! confirms a change of a match or a protection on a host whose routes are too complex to search. A
+//! team may confirm only the loss of its own policies and refusals, and `unchecked` only on hosts
+//! without other protections.
 
 mod denied_groups;
 pub(crate) mod halved_lists;

@@ -9,6 +9,10 @@
 //!
 //! Why not in the parser: it also reads stored policies, and documents that repeat a stored object.
 //! These must keep working.
+//!
+//! The rule also holds for `null` and `~`, in JSON, and in `--set` of `gwctl`. `null` is a value
+//! only in the `default` of a step, and in `keys.set` of `jwt`. An empty list can come from a
+//! template with an empty variable.
 
 use base::clock::Timestamp;
 use serde_json::Value;

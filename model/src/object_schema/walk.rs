@@ -2,6 +2,16 @@
 //!
 //! A schema can *mark* a string with the keyword `x-text`, which decides how credentials in it are
 //! hidden. Indexing a [`Value`] with a missing key gives `null`, so absent keywords need no checks.
+//!
+//! Viewers see these parts of a text:
+//!
+//! - `plain`: all but the user, password and query of a URL.
+//! - `regex`: all.
+//! - `url`: as for `plain`, without long words with digits in the path.
+//! - `path`: all but query values, and long words with digits.
+//! - `expression`: all but its literals and comments.
+//! - `template`: only the expressions, without their literals.
+//! - `credential`, or no mark: nothing.
 
 use std::fmt::Write;
 

@@ -1,4 +1,6 @@
 //! The files of this node in `backup_dir`. Each access blocks, on a network mount possibly forever.
+//!
+//! The name of a backup begins with the node's name, the time in UTC and the cluster id.
 
 use std::{
     collections::BTreeSet,

@@ -14,6 +14,10 @@
 //! - Why not check only before a deletion: a node with a wrong clock would count in another period,
 //!   with a second quota.
 //! - Why not stop at a large offset: a wrong clock would become an outage.
+//!
+//! Limits, quotas, expiry dates, statistics and the audit log use the running time. The node's own
+//! log, the `Date` header and the check of other servers' TLS certificates use the system clock. So
+//! does a node that is alone.
 
 use std::{
     collections::BTreeMap,

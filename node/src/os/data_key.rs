@@ -10,6 +10,9 @@
 //!
 //! The wrapped key has a checksum, and encrypted files begin with a marker. So a wrong key, a
 //! damaged key file and a missing one each have their own error, and none looks like damaged data.
+//!
+//! A node exits with code 78 for each of these errors. Code 2 means that the file with the data key
+//! is unreadable, has no key, or is in the data directory.
 
 use std::{
     fs::{self, File},

@@ -18,6 +18,8 @@
 //!   would go back.
 //! - Why not force a smaller membership: if the lost voters return, two leaders have the same terms
 //!   and log indexes.
+//!
+//! The data that a moving node sets aside stays in `removed-ID` in its data directory.
 
 use std::{collections::BTreeSet, path::Path};
 

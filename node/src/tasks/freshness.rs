@@ -1,5 +1,8 @@
 //! Keeps the served config fresh: asks a majority at intervals whether that config is
 //! the newest.
+//!
+//! After its removal and `shutdown_delay`, a node acts as with `on_partition: deny`, so it also
+//! revalidates cached responses.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,9 @@
 //! Rotates all secrets of the cluster while it runs.
+//!
+//! ACME accounts are deactivated, except those with `external_account`, and unfinished orders are
+//! discarded. Sticky sessions and TLS sessions start again. Quotas and rate limits keep their
+//! counts, and the secret that hashes their keys. With that secret, a thief can only make limits
+//! less exact.
 
 use std::{sync::Arc, time::Duration};
 
