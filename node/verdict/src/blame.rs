@@ -32,7 +32,7 @@ const DESTINATION_FIELDS: &[&str] = &[
     "/compose",
 ];
 /// The fields of an upstream that decide whether a connection to a target can be opened.
-const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
+const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent"];
 /// The kinds that affect requests, but whose old versions are not stored.
 const KINDS_WITHOUT_HISTORY: [Kind; 5] = [
     Kind::Key,
@@ -146,7 +146,13 @@ impl Change {
         // Consumers use up their quotas all the time.
         let is_own_quota = harm.consumer.is_some() && failure.is_rate_limited();
         let has_moved_requests = self.moves.is_receiver(route) && !is_own_quota;
+        // A time limit makes no target refuse connections.
+        let depends_on_timeout =
+            !failure.is_unreachable || failure.reason.as_deref() == Some("connect_timeout");
+        let changes_timeout =
+            self.any_differs(&dependencies, Kind::Upstream, &["/timeout/connect"]);
         let changes_connections = has_moved_requests
+            || (changes_timeout && depends_on_timeout)
             || self.any_differs(&dependencies, Kind::Route, DESTINATION_FIELDS)
             || self.any_differs(&dependencies, Kind::Upstream, TARGET_FIELDS);
 
@@ -664,21 +670,43 @@ routes:
             ops: ops.into(),
         });
 
+        let unreachable = |reason: &str| {
+            let mut harm = harm(502, None, Some(Fault::Unreachable));
+            harm.failure.reason = Some(reason.into());
+            harm
+        };
         let harms = [
             ("500", harm(500, None, None)),
-            ("down", harm(502, None, Some(Fault::Unreachable))),
+            ("down", unreachable("connect_refused")),
+            ("silent", unreachable("connect_timeout")),
             ("refused", harm(401, Some("keys"), Some(Fault::Client))),
         ];
         for (kind, name, new, expected) in [
             (Kind::Route, "shop", json!({"request": {}}), "500"),
-            (Kind::Route, "shop", json!({"upstream": "app"}), "500 down"),
+            (
+                Kind::Route,
+                "shop",
+                json!({"upstream": "app"}),
+                "500 down silent",
+            ),
             (
                 Kind::Upstream,
                 "app",
                 json!({"timeout": {"response": "1s"}}),
                 "500",
             ),
-            (Kind::Upstream, "app", json!({"targets": []}), "500 down"),
+            (
+                Kind::Upstream,
+                "app",
+                json!({"targets": []}),
+                "500 down silent",
+            ),
+            (
+                Kind::Upstream,
+                "app",
+                json!({"timeout": {"connect": "3s"}}),
+                "500 silent",
+            ),
             (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
             (
                 Kind::Requirement,
