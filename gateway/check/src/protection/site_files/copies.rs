@@ -352,10 +352,12 @@ impl Comparison<'_> {
             "protect the copy on route {} too, or leave it out of the site",
             loss.to
         );
-        if may_promote {
+        if may_promote && to.staging.is_none() {
             advice += &format!(
-                ". Or, if site {0} is the staging site of {1}, give site {1} `staging: {0}`, or \
-                 add `--staging {0}` to `gwctl site set`",
+                ". To publish it in this release only, use `--unprotect`. If site {0} is the \
+                 staging site of {1}, give site {1} `staging: {0}`, or add `--staging {0}` to \
+                 `gwctl site set`. That setting stays, and lets ALL files of site {0} be \
+                 published in site {1} without a confirmation",
                 from.name, to.name
             );
         }

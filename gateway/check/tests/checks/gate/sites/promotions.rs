@@ -92,9 +92,22 @@ fn a_refusal_offers_the_link_only_if_it_would_help() {
     assert!(message.ends_with("leave it out of the site"), "{message}");
 
     let message = refusal(&config.with_ops(&[home_route("keys")]), &ops);
-    let expected = "leave it out of the site. Or, if site shop is the staging site of copy, give \
-                    site copy `staging: shop`";
-    assert!(message.contains(expected), "{message}");
+    for expected in [
+        "leave it out of the site. To publish it in this release only, use `--unprotect`",
+        "If site shop is the staging site of copy, give site copy `staging: shop`",
+        "That setting stays, and lets ALL files of site shop be published in site copy without a \
+         confirmation",
+    ] {
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn a_refusal_offers_no_link_to_a_site_that_has_one() {
+    let (config, op) = prepare(&PRIVATE, &PRIVATE, Some("other"));
+    let message = refusal(&config.with_ops(&[home_route("keys")]), &[op]);
+    assert!(message.contains("leave it out of the site"), "{message}");
+    assert!(!message.contains("staging"), "{message}");
 }
 
 #[test]
