@@ -24,6 +24,7 @@ const UNMARKED_FIELDS: &str = r#"
     UpstreamTls.names
 
     # An absent value means "none" too.
+    AddressList.countries
     AuthorizePolicy.deny CachePolicy.query.ignore ComposedResponse.headers Consumer.aliases
     Consumer.groups Consumer.labels CorsPolicy.expose ForwardAuthPolicy.client_headers
     ForwardAuthPolicy.headers ForwardAuthPolicy.service_headers ForwardAuthPolicy.take

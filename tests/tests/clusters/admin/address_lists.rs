@@ -11,8 +11,11 @@ address_lists:
   drop: {from: drop.txt, private: keep}
 policies:
   edge: {type: ip, deny: [{list: drop}]}
+upstreams:
+  app: {targets: [{address: '127.0.0.1:9'}]}
 routes:
   all: {policies: [edge], respond: {status: 200}}
+  app: {hosts: [app.example], policies: [edge], upstream: app}
 ";
 
 #[test]

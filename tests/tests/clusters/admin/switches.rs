@@ -106,6 +106,7 @@ fn switches_outlast_a_freeze_documents_undos_a_restart_and_a_restore() {
         backup.display()
     ));
     let restored = Cluster::restored(&backup);
+    restored.leader();
     until_true("the restored node has the page", || {
         get(restored.nodes[0].proxy, "shop", NEIGHBOUR).body == page.as_bytes()
     });
