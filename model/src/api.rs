@@ -10,6 +10,7 @@ mod doctor;
 mod explain;
 mod files;
 mod history;
+mod import;
 mod keys;
 mod leases;
 mod login;
@@ -37,10 +38,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
-    cache::*, certificates::*, cluster::*, doctor::*, explain::*, files::*, history::*, keys::*,
-    leases::*, login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*,
-    requests::*, rollouts::*, session::*, switches::*, tap::*, targets::*, traffic::*, trial::*,
-    unprotected::*, waf::*,
+    cache::*, certificates::*, cluster::*, doctor::*, explain::*, files::*, history::*, import::*,
+    keys::*, leases::*, login::*, node::*, objects::*, openapi::*, operation::*, parameters::*,
+    report::*, requests::*, rollouts::*, session::*, switches::*, tap::*, targets::*, traffic::*,
+    trial::*, unprotected::*, waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};

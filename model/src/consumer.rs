@@ -11,6 +11,9 @@ use crate::{
     route::{Labels, declare_labels},
 };
 
+/// The label with the id of an imported consumer as it was typed, if that differs from its name.
+pub const ID_LABEL: &str = "id";
+
 /// A client that the gateway identifies, for example by an API key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Consumer {
