@@ -2,16 +2,23 @@
 
 pub mod import;
 mod stored;
+mod successor;
 
 use compact_str::CompactString;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::stored::{KeyChange, Keys, StoredKey};
+pub use self::{
+    stored::{KeyChange, Keys, StoredKey},
+    successor::{Succession, SuccessionError},
+};
 use crate::{Name, defaults::is_default};
 
 /// The prefix of every key that the gateway issues.
 pub const PREFIX: &str = "gw_live_";
+
+/// The feature level from which a key may have an origin, and name the other key of a rotation.
+pub const ORIGIN_LEVEL: u32 = 4;
 
 /// The document of an API key. The name of the object is the public id of the key. The
 /// credential itself is shown once and never stored.
@@ -38,6 +45,53 @@ pub struct Key {
     /// When the key expires, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_s: Option<u64>,
+    /// Where the key came from. Keys that were stored below feature level 4 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 4))]
+    pub origin: Option<KeyOrigin>,
+    /// The key whose rotation has made this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 4))]
+    pub replaces: Option<Name>,
+    /// The key that the last rotation of this key has made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 4))]
+    pub replaced_by: Option<Name>,
+}
+
+impl Key {
+    /// Makes the key expire at `end_s`, unless it expires earlier anyway. Returns its expiry.
+    pub fn end_after(&mut self, end_s: u64) -> u64 {
+        let expires_at_s = self.expires_at_s.map_or(end_s, |at_s| at_s.min(end_s));
+        self.expires_at_s = Some(expires_at_s);
+        expires_at_s
+    }
+}
+
+/// Where an API key came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyOrigin {
+    /// An operator has created it.
+    Created,
+    /// An operator has imported it.
+    Imported,
+    /// An operator has rotated another key.
+    Rotated,
+    /// The holder of another key has rotated that key.
+    SelfService,
+}
+
+impl KeyOrigin {
+    /// Returns the name that documents use.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Imported => "imported",
+            Self::Rotated => "rotated",
+            Self::SelfService => "self_service",
+        }
+    }
 }
 
 /// The number of random digits between [`PREFIX`] and the checksum. They contain 178 bits of

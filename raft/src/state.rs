@@ -382,7 +382,7 @@ impl State {
             let outcome = cluster.apply(change, index, Timestamp::from_millis(request.at_ms));
             if matches!(change, ClusterChange::ReplaceSecrets { .. }) {
                 // An old pepper is still needed while an API key is hashed with it.
-                let peppers_in_use = api_keys.iter().map(|key| key.pepper).collect();
+                let peppers_in_use = api_keys.iter().map(|key| key.pepper()).collect();
                 cluster.forget_old_peppers(&peppers_in_use);
             }
             outcome

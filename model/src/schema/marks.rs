@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::{PolicyType, component, components};
 use crate::{
     Kind, Op,
-    feature::FeatureLevel,
+    feature::{FEATURE_LEVEL, FeatureLevel},
     object_schema::walk::{FieldSchema, entries, items, resolve_ref},
 };
 
@@ -62,7 +62,16 @@ impl Marks {
                 level_mark(self.marked.get(component(*kind))?)
             }
         });
-        FeatureLevel::from_number(levels.max().unwrap_or(0))
+
+        let mut highest = 0;
+        for level in levels {
+            highest = highest.max(level);
+            // No mark is higher, so the other 100,000 keys of an import need not be parsed.
+            if highest >= u64::from(FEATURE_LEVEL) {
+                break;
+            }
+        }
+        FeatureLevel::from_number(highest)
     }
 
     /// Returns the highest mark among the parts of the schema that the document uses.
@@ -140,10 +149,19 @@ mod tests {
             name: Name::new("a").unwrap(),
         };
         assert_eq!(marks.feature_level(&[delete]), FeatureLevel::base());
-        assert!(
-            !marks.marked.contains_key(component(Kind::Key)),
-            "keys are not parsed"
-        );
+    }
+
+    #[test]
+    fn a_key_needs_level_4_only_with_its_origin_or_its_rotation() {
+        let marks = Marks::new(&[]);
+        for (key, expected) in [
+            (json!({"consumer": "c", "expires_at_s": 9}), 3),
+            (json!({"origin": "imported"}), 4),
+            (json!({"replaces": "k1"}), 4),
+            (json!({"replaced_by": "k1"}), 4),
+        ] {
+            assert_eq!(level(&marks, Kind::Key, &key), expected, "{key}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use model::{
     api::{IssueKey, KeyRotation, NewKey, Object, RotateKey, WriteResult},
     config::{Secrets, StoredObject},
     document,
-    key::{self, import::ImportError},
+    key::{self, KeyOrigin, import::ImportError},
 };
 use raft::Expect;
 
@@ -94,13 +94,20 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
 
     let is_imported = request.import.is_some();
     let credential = request.import.unwrap_or_else(tokens::issue_key);
-    let key = new_key(
+    let mut key = new_key(
         &secrets,
         &credential,
         request.consumer,
         request.label,
         ttl_s,
     );
+    if stores_origins(&node) {
+        key.origin = Some(if is_imported {
+            KeyOrigin::Imported
+        } else {
+            KeyOrigin::Created
+        });
+    }
     let id = tokens::object_id(ID_PREFIX);
     let ops = vec![put_op(&id, &key)];
     let written = write::change(&node, &call, ops, Vec::new(), None).await?;
@@ -117,6 +124,13 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         warnings: unused_key_warnings(&node.catalog, &config, &key.consumer),
         revision: written.revision,
         lagging: written.lagging,
+    })
+}
+
+/// True if new keys say where they came from. A key must not raise the cluster's feature level.
+pub(super) fn stores_origins(node: &Node) -> bool {
+    node.cluster.get().is_some_and(|cluster| {
+        cluster.consensus.cluster().borrow().feature_level.level >= key::ORIGIN_LEVEL
     })
 }
 
@@ -180,7 +194,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let credential = tokens::issue_key();
 
     let ttl_s = issued_ttl_s(&config, &old_id, &old_key, &entry)?;
-    let replacement = new_key(
+    let mut replacement = new_key(
         &secrets,
         &credential,
         old_key.consumer.clone(),
@@ -188,12 +202,23 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         ttl_s,
     );
 
-    // The old key expires at the end of the overlap, unless it expires earlier anyway.
-    let overlap_end_s = replacement.issued_at_s + overlap_s;
-    let old_expires_at_s = overlap_end_s.min(old_key.expires_at_s.unwrap_or(u64::MAX));
-    old_key.expires_at_s = Some(old_expires_at_s);
+    let old_expires_at_s = old_key.end_after(replacement.issued_at_s + overlap_s);
 
     let id = tokens::object_id(ID_PREFIX);
+    if stores_origins(&node) {
+        replacement.origin = Some(KeyOrigin::Rotated);
+        replacement.replaces = Some(old_id.clone());
+        old_key.replaced_by = Some(id.clone());
+    }
+    let mut warnings = unused_key_warnings(&node.catalog, &config, &replacement.consumer);
+    if let Some(newest) = config.keys.successors(old_id.as_str()).last() {
+        warnings.push(format!(
+            "the holder of {old_id} has rotated it too, and the key {} stays valid. If {old_id} \
+             was stolen, run: gwctl key delete {old_id}",
+            newest.id()
+        ));
+    }
+
     let ops = vec![put_op(&id, &replacement), put_op(&old_id, &old_key)];
     // Otherwise this write could restore an old key that was revoked in the meantime.
     let expect = vec![Expect {
@@ -211,7 +236,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
             new_expires_at_s: replacement.expires_at_s,
             old_expires_at_s,
         }),
-        warnings: unused_key_warnings(&node.catalog, &config, &replacement.consumer),
+        warnings,
         revision,
         lagging,
     })
@@ -237,8 +262,7 @@ fn issued_ttl_s(
 
     let by_creation: BTreeMap<Revision, StoredObject> = config
         .keys
-        .iter()
-        .filter(|other| other.consumer == key.consumer)
+        .of_consumer(&key.consumer)
         .filter_map(|other| config.get(Kind::Key, &other.name()))
         .map(|other| (other.created, other))
         .collect();
@@ -283,6 +307,9 @@ fn new_key(
         label: label.into(),
         issued_at_s,
         expires_at_s: ttl_s.map(|ttl_s| issued_at_s + ttl_s),
+        origin: None,
+        replaces: None,
+        replaced_by: None,
     }
 }
 
@@ -326,10 +353,8 @@ fn find_imported(
 ) -> Result<Option<Name>, ApiError> {
     // A stored digest may have been computed with a pepper that has since been rotated.
     let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
-    let digests: BTreeSet<[u8; 32]> = peppers
-        .map(|pepper| tokens::key_digest(pepper, credential))
-        .collect();
-    match config.keys.iter().find(|key| digests.contains(&key.digest)) {
+    let mut digests = peppers.map(|pepper| tokens::key_digest(pepper, credential));
+    match digests.find_map(|digest| config.keys.by_digest(&digest)) {
         Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
         Some(key) => Err(ApiError::from_code(
             model::Code::Conflict,
@@ -430,15 +455,12 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
         .filter(|op| op.kind() == Kind::Consumer && matches!(op, Op::Delete { .. }))
         .map(|op| op.name())
         .collect();
-    if consumers.is_empty() {
-        return;
-    }
 
     let now = Timestamp::now();
-    let expired: Vec<Op> = config
-        .keys
-        .iter()
-        .filter(|key| key.is_expired(now) && consumers.contains(&key.consumer))
+    let expired: Vec<Op> = consumers
+        .into_iter()
+        .flat_map(|consumer| config.keys.of_consumer(consumer))
+        .filter(|key| key.is_expired(now))
         .map(|key| Op::Delete {
             kind: Kind::Key,
             name: key.name(),
