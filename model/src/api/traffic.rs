@@ -54,6 +54,8 @@ crate::operations! {
         pub period: TrafficPeriod,
         /// Only this consumer.
         pub consumer: Option<String>,
+        /// Splits the requests of each consumer: by `group`, `route` or `group,route`.
+        pub by: Option<String>,
     }: GET "/v1/traffic/admitted", Viewer => 200 AdmittedReport, admits_teams = true;
 
     /// Compare the traffic before and after a change of the config.
@@ -244,10 +246,11 @@ pub struct AdmittedReport {
     pub from_s: Option<u64>,
     /// The end of the statistics.
     pub to_s: u64,
-    /// All consumers of the config, and deleted consumers with requests, by name.
+    /// All consumers of the config, and deleted consumers with requests, by name. With `by`, a
+    /// consumer can have several items.
     pub items: Vec<ConsumerRequests>,
-    /// Admitted requests that are in no item, because there were more than 20,000 pairs of route
-    /// and consumer.
+    /// Admitted requests that are in no item, because version 0.4.0 or older has counted them, and
+    /// there were more than 20,000 pairs of route and consumer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unassigned: u64,
     /// Nodes that did not answer. Their requests count as far as the answering node has copies.
@@ -265,6 +268,18 @@ pub struct AdmittedReport {
     /// The crashes of members in this period. Each may have lost the requests of one minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub crashes: Vec<Crash>,
+    /// The times in this period whose requests a restored backup lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<RestoreGap>,
+}
+
+/// The time between a backup and its restore. The requests of this time are missing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreGap {
+    /// The time of the backup.
+    pub from_s: u64,
+    /// The time of the restore.
+    pub to_s: u64,
 }
 
 /// A former member whose last requests no other node has copied.
@@ -287,7 +302,7 @@ pub struct Crash {
     pub to_s: u64,
 }
 
-/// The requests of a consumer. Each request is admitted, refused or failed.
+/// The requests of a consumer. Each request is admitted, refused, failed or abandoned.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ConsumerRequests {
     /// The name of the consumer.
@@ -295,12 +310,23 @@ pub struct ConsumerRequests {
     /// The labels that the consumer has now.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// With `by=group`: the groups that the consumer had during these requests, as `paid`,
+    /// `eu+paid` or `(none)`. `(unknown)` if version 0.4.0 or older has counted the requests. A
+    /// consumer without requests has its present groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// With `by=route`: the route of these requests, or `(none)` for a consumer without requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<String>,
     /// Requests that have passed all policies, whatever status their target sent.
     pub admitted: u64,
     /// Requests that the gateway has refused, for example by a rate limit.
     pub refused: u64,
     /// Requests that got a 5xx from the gateway itself, for example because no target responded.
     pub failed: u64,
+    /// Requests whose client left before any response. They count towards quotas.
+    #[serde(default)]
+    pub abandoned: u64,
 }
 
 /// The traffic over time.
