@@ -47,6 +47,29 @@ impl Config {
         self.is_new_or_unchanged(Kind::Consumer, name, doc)
     }
 
+    /// True if this operation changes only the groups of an enabled consumer. Like a sign-up, it
+    /// does not wait until a guarded change has ended.
+    pub fn is_plan_change(&self, op: &Op) -> bool {
+        let Op::Put {
+            kind: Kind::Consumer,
+            name,
+            doc,
+        } = op
+        else {
+            return false;
+        };
+        let Some(old) = self.consumers.get(name) else {
+            return false;
+        };
+        let Ok(mut new) = serde_json::from_slice::<Consumer>(doc) else {
+            return false;
+        };
+
+        // With the old groups in place, the comparison covers all other fields.
+        new.groups.clone_from(&old.spec.groups);
+        !new.disabled && new == *old.spec
+    }
+
     fn is_new_or_unchanged(&self, kind: Kind, name: &Name, doc: &[u8]) -> bool {
         self.get(kind, name).is_none_or(|old| *old.doc == *doc)
     }

@@ -39,9 +39,9 @@ const CONFIRM_REQUEST: &str = "POST /v1/confirm";
 const REVERT_REQUEST: &str = "POST /v1/revert";
 
 /// Checks that an edit is allowed while a change is open. Operators can still revoke access, add
-/// consumers and issue keys, if the revert of the open change stays valid. `before` returns the
-/// config without the open change. That can be slow, so it is only called to check a new consumer,
-/// or a key for a blocked one.
+/// consumers, change their groups and issue keys, if the revert of the open change stays valid.
+/// `before` returns the config without the open change. That can be slow, so it is only called to
+/// check a new consumer, a group that a consumer joins, or a key for a blocked consumer.
 pub(crate) fn check_edit(
     waiting: &PendingConfirmation,
     edit: &Edit,
@@ -59,8 +59,10 @@ pub(crate) fn check_edit(
     let now = now();
     let is_allowed = |op: &Op| {
         let puts_key = matches!(op, Op::Put { kind, .. } if *kind == Kind::Key);
-        let is_urgent =
-            config.only_revokes_access(op, catalog, now) || config.is_sign_up(op) || puts_key;
+        let is_urgent = config.only_revokes_access(op, catalog, now)
+            || config.is_sign_up(op)
+            || config.is_plan_change(op)
+            || puts_key;
         is_urgent && survives_revert(op, *revision, config, &before)
     };
 
@@ -105,12 +107,10 @@ fn survives_revert(
             .get(consumer)
             .is_some_and(|consumer| consumer.changed != open_revision)
     };
+    // The revert deletes the new groups.
+    let is_new =
+        |group: &Name| config.groups.contains_key(group) && !before.groups.contains_key(group);
     match op {
-        Op::Put {
-            kind: Kind::Consumer,
-            name,
-            doc,
-        } if config.consumers.contains_key(name) => is_untouched(name) || block::is_block(doc),
         Op::Put {
             kind: Kind::Consumer,
             name,
@@ -119,12 +119,15 @@ fn survives_revert(
             let Ok(consumer) = serde_json::from_slice::<Consumer>(doc) else {
                 return false;
             };
-            // The revert restores the old names and aliases, and deletes the new groups.
+            if let Some(old) = config.consumers.get(name) {
+                let groups = consumer.groups.iter();
+                let mut joined = groups.filter(|group| !old.spec.groups.contains(group));
+                return (is_untouched(name) || block::is_block(doc)) && !joined.any(is_new);
+            }
+
+            // The revert restores the old names and aliases.
             let owner = before.owner(name.as_str());
             let was_free = |name: &str| before.consumer(owner, name).is_none();
-            let is_new = |group: &Name| {
-                config.groups.contains_key(group) && !before.groups.contains_key(group)
-            };
             // The open change may have created or deleted the consumer's team.
             let keeps_owner = owner == config.owner(name.as_str());
             keeps_owner
@@ -411,12 +414,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_change_allows_each_sign_up_that_its_revert_can_keep() {
+    async fn an_open_change_allows_each_sign_up_and_plan_change_that_its_revert_can_keep() {
         let empty = |kind, name| put(kind, name, &json!({}));
         let mut before = Config::default();
         let ops = vec![
             empty(Kind::Group, "gold"),
             empty(Kind::Consumer, "repeated"),
+            empty(Kind::Consumer, "watched"),
             put(Kind::Consumer, "deleted", &json!({"aliases": ["alias"]})),
         ];
         before.apply(&Change {
@@ -428,6 +432,7 @@ mod tests {
         let ops = vec![
             put(Kind::Group, "gold", &json!({"aliases": ["changed"]})),
             empty(Kind::Group, "added"),
+            put(Kind::Consumer, "watched", &json!({"groups": ["gold"]})),
             Op::Delete {
                 kind: Kind::Consumer,
                 name: Name::new("deleted").unwrap(),
@@ -453,6 +458,9 @@ mod tests {
                 true,
             ),
             ("repeated", json!({}), true),
+            ("repeated", json!({"groups": ["gold"]}), true),
+            ("repeated", json!({"groups": ["added"]}), false),
+            ("watched", json!({}), false),
             ("acme", json!({"groups": ["added"]}), false),
             ("acme", json!({"aliases": ["alias"]}), false),
             ("acme", json!({"aliases": ["deleted"]}), false),
@@ -548,7 +556,7 @@ mod tests {
             disable_by_document,
             issue("new"),
             certificate(""),
-            put(Kind::Consumer, "old", &json!({"groups": ["admins"]})),
+            put(Kind::Consumer, "old", &json!({"aliases": ["admin"]})),
             delete(Kind::Revocation),
             empty(Kind::Route),
             delete(Kind::Secret),

@@ -59,6 +59,27 @@ fn a_sign_up_creates_a_consumer_or_repeats_its_creation() {
 }
 
 #[test]
+fn a_plan_change_edits_only_the_groups_of_an_enabled_consumer() {
+    let config = Config::default().with_ops(&[
+        put(Kind::Consumer, "a", r#"{"groups":["free"]}"#),
+        put(Kind::Consumer, "off", r#"{"disabled":true}"#),
+    ]);
+    for (consumer, doc, expected) in [
+        ("a", r#"{"groups":["paid"]}"#, true),
+        ("a", "{}", true),
+        ("a", r#"{"groups":["paid"],"aliases":["x"]}"#, false),
+        ("a", r#"{"groups":["paid"],"labels":{"id":"7"}}"#, false),
+        ("a", r#"{"groups":["paid"],"disabled":true}"#, false),
+        ("off", r#"{"groups":["paid"],"disabled":true}"#, false),
+        ("off", r#"{"groups":["paid"]}"#, false),
+        ("new", r#"{"groups":["paid"]}"#, false),
+    ] {
+        let op = put(Kind::Consumer, consumer, doc);
+        assert_eq!(config.is_plan_change(&op), expected, "{consumer}: {doc}");
+    }
+}
+
+#[test]
 fn a_disabled_consumer_may_lose_groups_and_aliases_but_gain_nothing() {
     let old = r#"{"groups":["g","h"],"aliases":["x","y"],"labels":{"plan":"free"}}"#;
     let config = Config::default().with_ops(&[put(Kind::Consumer, "a", old)]);

@@ -231,8 +231,13 @@ fn choose_first_node(
 }
 
 /// True if the cluster's default guard applies: the operations can be reverted, and do more than
-/// revoke access or add consumers.
+/// revoke access, add consumers or change the plan of one consumer.
 fn gets_default_guard(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
+    // A document that moves many consumers could lock them all out.
+    if matches!(ops, [op] if config.is_plan_change(op)) {
+        return false;
+    }
+
     // At the epoch no revocation has expired, so deleting one is never exempt.
     let is_exempt = |op: &Op| {
         config.is_sign_up(op) || config.only_revokes_access(op, catalog, Timestamp::EPOCH)
@@ -449,6 +454,22 @@ mod tests {
     }
 
     #[test]
+    fn the_default_guards_a_change_of_plans_only_for_several_consumers() {
+        let join = |group: &str| {
+            ["acme", "shop"].map(|name| Op::Put {
+                kind: Kind::Consumer,
+                name: Name::new(name).unwrap(),
+                doc: format!(r#"{{"groups":["{group}"]}}"#).as_bytes().into(),
+            })
+        };
+        let catalog = policies_standard::standard();
+        let config = Config::default().with_ops(&join("free"));
+        let ops = join("paid");
+        assert!(!gets_default_guard(&catalog, &config, &ops[..1]));
+        assert!(gets_default_guard(&catalog, &config, &ops));
+    }
+
+    #[test]
     fn the_default_guards_no_change_that_only_takes_access_away_or_has_no_history() {
         let put = |kind, doc: &str| Op::Put {
             kind,
@@ -473,7 +494,7 @@ mod tests {
         for (ops, is_guarded) in [
             (vec![disable(), delete(Kind::Key)], false),
             (vec![delete(Kind::Consumer)], false),
-            (vec![put(Kind::Consumer, "{}")], true),
+            (vec![put(Kind::Consumer, r#"{"aliases":["a"]}"#)], true),
             (
                 vec![put(Kind::Policy, r#"{"type":"ip","deny":["::1","::2"]}"#)],
                 false,

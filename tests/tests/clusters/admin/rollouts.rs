@@ -4,6 +4,7 @@ mod canaries;
 mod causes;
 mod first_node;
 mod guards;
+mod plan_changes;
 mod traffic;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
