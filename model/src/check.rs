@@ -19,6 +19,7 @@ mod files;
 mod floating_ip;
 pub mod foreign_syntax;
 mod health;
+mod hidden_overrides;
 mod maintenance;
 mod overlap;
 mod ownership;
@@ -123,7 +124,8 @@ impl Violations {
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
 /// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
 /// token or headers, all routes. If a registry changes, all upstreams are checked. If a team changes,
-/// its objects and the routes of all teams are checked.
+/// its objects and the routes of all teams are checked. If the overrides of a group change, all
+/// consumers are checked.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let after = config.with_ops(&change.ops);
     let violations = boundaries(&after, change, catalog);
@@ -195,6 +197,7 @@ pub fn check_applied(
     }
 
     plaintext::check(before, after, change, catalog, &mut violations);
+    hidden_overrides::check(before, after, change, &mut violations);
     check_relations(after, change, catalog, &mut violations);
     violations.list
 }

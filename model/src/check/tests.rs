@@ -1,4 +1,5 @@
 mod empty_lists;
+mod hidden_overrides;
 mod no_effect;
 mod overlaps;
 mod owners;
