@@ -24,7 +24,7 @@ static HEAD_SCOPE: LazyLock<Scope> = LazyLock::new(|| {
             Fact::Caller(CallerFact::Key) => Domain::Text,
             Fact::Caller(CallerFact::Scopes) => Domain::Texts,
             // The issuer of a token chooses the types of its claims.
-            Fact::Caller(_) => Domain::Any,
+            Fact::Caller(_) | Fact::CallerLabels => Domain::Any,
             Fact::Now => Domain::Number,
             _ => continue,
         };

@@ -189,6 +189,10 @@ pub(crate) fn write_identity(
             let json = caller.fact(fact).map(|value| value.to_json());
             write_part(&json.unwrap_or_default(), key);
         }
+        // The revision stands for the labels, which only expressions of their owner may read.
+        let consumer = caller.consumer.as_ref();
+        let revision = consumer.and_then(|name| exchange.directory.consumer_revision(name));
+        write_part(&revision.unwrap_or_default().0.to_le_bytes(), key);
         // A step of a composed route can send the hidden credentials to its target.
         for value in caller.hidden.values() {
             write_part(value, key);

@@ -258,7 +258,11 @@ fn find_missing(
     variables: &[expression::Name],
 ) -> Option<String> {
     for (variable, fact) in request_scope().names().iter().zip(request_facts()) {
-        let Fact::Caller(fact) = fact else { continue };
+        let fact = match fact {
+            Fact::Caller(fact) => fact,
+            Fact::CallerLabels => CallerFact::Consumer,
+            _ => continue,
+        };
         let variable = variable.as_str();
         let is_needed =
             facts.contains(&fact) || variables.iter().any(|read| read.as_str() == variable);

@@ -12,9 +12,10 @@ use http::{
     HeaderMap, HeaderValue, Method,
     header::{COOKIE, HOST},
 };
+use model::route::Labels;
 
 use super::{Fact, fact};
-use crate::{Exchange, caller::Caller};
+use crate::{Exchange, caller::Caller, directory::LabelSource};
 
 /// The cost of searching one byte of a query or of cookies, in bytes of a plain string. Parsing
 /// many short pairs is slower than scanning a string of the same length.
@@ -47,6 +48,8 @@ pub struct RequestView<'r> {
     pub id: Option<&'r HeaderValue>,
     /// The caller, once a policy has identified it.
     pub caller: Option<&'r Caller<'r>>,
+    /// Where the labels of the caller's consumer are.
+    pub labels: LabelSource<'r>,
     /// The present time.
     pub now: Timestamp,
 }
@@ -91,9 +94,18 @@ impl RequestView<'_> {
             Fact::Address => Some(self.address?.to_string().into()),
             Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
+            Fact::CallerLabels => {
+                let labels = self.caller_labels().into_iter().flatten();
+                let members = labels.map(|(name, text)| (name.as_str(), Value::from(&**text)));
+                Some(Value::object(members))
+            }
             Fact::Now => i64::try_from(self.now.as_secs()).ok().map(Value::from),
             _ => None,
         }
+    }
+
+    fn caller_labels(&self) -> Option<&Labels> {
+        self.labels.find(self.caller?.consumer.as_ref()?)
     }
 
     /// Returns the `Host` header, or an empty string.
@@ -221,6 +233,7 @@ pub struct FactSet {
     params: bool,
     id: bool,
     caller: bool,
+    labels: bool,
 }
 
 impl FactSet {
@@ -242,6 +255,10 @@ impl FactSet {
                 Some(Fact::Headers | Fact::Cookies) => facts.headers = true,
                 Some(Fact::Params) => facts.params = true,
                 Some(Fact::Caller(_)) => facts.caller = true,
+                Some(Fact::CallerLabels) => {
+                    facts.caller = true;
+                    facts.labels = true;
+                }
                 _ => {}
             }
         }
@@ -262,6 +279,7 @@ pub struct RequestCopy {
     address: Option<IpAddr>,
     id: Option<HeaderValue>,
     caller: Option<Caller<'static>>,
+    labels: Labels,
     now: Timestamp,
 }
 
@@ -279,6 +297,7 @@ impl RequestCopy {
             address: request.address,
             id: None,
             caller: None,
+            labels: Labels::new(),
             now: request.now,
         };
 
@@ -311,6 +330,11 @@ impl RequestCopy {
         if facts.caller || facts.headers || facts.query {
             copy.caller = request.caller.map(Caller::detached);
         }
+        if facts.labels
+            && let Some(labels) = request.caller_labels()
+        {
+            copy.labels.clone_from(labels);
+        }
         copy
     }
 
@@ -328,12 +352,19 @@ impl RequestCopy {
             address: self.address,
             id: self.id.as_ref(),
             caller: self.caller.as_ref(),
+            labels: LabelSource::Copy(&self.labels),
             now: self.now,
         }
     }
 }
 
 impl Exchange<'_> {
+    /// Limits the exchange to the consumers of the route's owner. A host calls this after the
+    /// policies, before the route's own expressions read the request.
+    pub fn enter_route(&mut self) {
+        self.directory.owner = self.directory.owner_of(self.route);
+    }
+
     /// Returns the request for expressions.
     pub fn view(&self) -> RequestView<'_> {
         RequestView {
@@ -348,6 +379,7 @@ impl Exchange<'_> {
             address: self.client.exact(),
             id: Some(self.id),
             caller: self.caller.as_ref(),
+            labels: self.directory.labels(),
             now: self.now,
         }
     }
@@ -378,6 +410,7 @@ mod tests {
             groups: vec![name("g")].into(),
             ..Caller::default()
         };
+        let labels = Labels::from([(name("customer"), "4711".into())]);
         let request = RequestView {
             method: &Method::PUT,
             scheme: "https",
@@ -390,6 +423,7 @@ mod tests {
             address: Some([192, 0, 2, 1].into()),
             id: Some(&id),
             caller: Some(&caller),
+            labels: LabelSource::Copy(&labels),
             now: Timestamp::from_secs(3),
         };
         for text in [
@@ -406,6 +440,7 @@ mod tests {
             "request.params.id",
             "caller.consumer",
             "caller.groups",
+            "caller.labels.customer",
             "now",
         ] {
             let program = Program::compile(text, request_scope()).unwrap();
@@ -425,6 +460,10 @@ mod tests {
             copy.headers.is_empty() && copy.caller.is_none(),
             "nothing is copied that nobody reads"
         );
+
+        let program = Program::compile("caller.consumer", request_scope()).unwrap();
+        let copy = RequestCopy::new(&request, FactSet::of(program.names()));
+        assert!(copy.labels.is_empty());
     }
 
     #[test]
@@ -447,6 +486,7 @@ mod tests {
                 address: None,
                 id: None,
                 caller: None,
+                labels: LabelSource::None,
                 now: Timestamp::EPOCH,
             };
             let mut left = 1_000_000;

@@ -33,8 +33,10 @@ pub enum Fact {
     Params,
     /// `request.cookies`
     Cookies,
-    /// A member of `caller`.
+    /// A member of `caller` that a policy sets.
     Caller(CallerFact),
+    /// `caller.labels`: the labels of the consumer.
+    CallerLabels,
     /// `now`
     Now,
     /// `body`
@@ -46,7 +48,7 @@ pub enum Fact {
 }
 
 /// The variables, in the order in which the scopes declare them.
-pub(super) const FACTS: [(&str, Fact); 25] = [
+pub(super) const FACTS: [(&str, Fact); 26] = [
     ("request.method", Fact::Method),
     ("request.scheme", Fact::Scheme),
     ("request.host", Fact::Host),
@@ -68,6 +70,7 @@ pub(super) const FACTS: [(&str, Fact); 25] = [
     ("caller.client", Fact::Caller(CallerFact::Client)),
     ("caller.scopes", Fact::Caller(CallerFact::Scopes)),
     ("caller.claims", Fact::Caller(CallerFact::Claims)),
+    ("caller.labels", Fact::CallerLabels),
     ("now", Fact::Now),
     ("body", Fact::Body),
     ("response.status", Fact::Status),

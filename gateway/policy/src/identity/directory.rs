@@ -1,7 +1,7 @@
 //! Config look-ups for policies.
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use model::{Config, Consumer, Name, Owner, Revision, key::StoredKey};
+use model::{Config, Consumer, Name, Owner, Revision, key::StoredKey, route::Labels};
 
 use super::caller::{AccessToken, Caller};
 
@@ -31,6 +31,31 @@ pub trait Directory {
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> HashSecret;
+}
+
+/// Where an expression finds `caller.labels`. They are only looked up when they are read.
+#[derive(Debug, Clone, Copy)]
+pub enum LabelSource<'a> {
+    /// No consumer has labels.
+    None,
+    /// The config, and the owner of the expression. The consumers of other owners have no labels:
+    /// a team must neither read those of the platform, nor forge them for the platform's policies.
+    Config(&'a Config, Owner<'a>),
+    /// A copy of the caller's labels.
+    Copy(&'a Labels),
+}
+
+impl<'a> LabelSource<'a> {
+    /// Returns the labels of the caller's consumer.
+    pub(crate) fn find(self, consumer: &Name) -> Option<&'a Labels> {
+        match self {
+            Self::Config(config, owner) if config.owner(consumer.as_str()) == owner => {
+                Some(&config.consumers.get(consumer)?.spec.labels)
+            }
+            Self::Copy(labels) => Some(labels),
+            Self::Config(..) | Self::None => None,
+        }
+    }
 }
 
 /// The directory as the running policy sees it. It has only the keys, consumers and groups of the
@@ -71,6 +96,16 @@ impl<'a> ScopedDirectory<'a> {
     #[inline]
     pub fn consumer(&self, name_or_alias: &str) -> Option<(&'a Name, &'a Consumer)> {
         self.all.consumer(self.owner, name_or_alias)
+    }
+
+    /// Returns the revision that has last changed this consumer, of whichever owner.
+    pub fn consumer_revision(&self, name: &Name) -> Option<Revision> {
+        Some(self.all.config().consumers.get(name)?.changed)
+    }
+
+    /// Returns the labels that the expressions of this owner may read.
+    pub(crate) fn labels(&self) -> LabelSource<'a> {
+        LabelSource::Config(self.all.config(), self.owner)
     }
 
     /// Returns the name of the group with this name or alias.

@@ -145,6 +145,7 @@ impl Flow<'_> {
         self.variant = remaining.variant.get();
         record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
         if let Some(facts) = route.expression_facts() {
+            exchange.enter_route();
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
 

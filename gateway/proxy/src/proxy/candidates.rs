@@ -21,6 +21,7 @@ impl Services {
         conditions: &UpstreamConditions,
         exchange: &mut Exchange<'_>,
     ) -> Result<Candidates, Rejection> {
+        exchange.enter_route();
         let body_use = BodyUse::of(conditions.names());
         if let Some(wait) = exchange.load_body(body_use).map_err(Rejection::Refusal)? {
             // The body is read with the same limits as for a policy.

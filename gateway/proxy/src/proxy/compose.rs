@@ -52,6 +52,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, req
 use model::Code;
 use policy::{
     caller::Caller,
+    directory::LabelSource,
     facts::{Params, RequestView},
 };
 
@@ -120,6 +121,7 @@ impl Flow<'_> {
             _ => None,
         };
 
+        let config = &self.compiled.config;
         let view = RequestView {
             method: &head.method,
             scheme: self.connection.arrival().scheme(&head.headers).as_str(),
@@ -132,6 +134,7 @@ impl Flow<'_> {
             address: client.exact(),
             id: Some(self.id),
             caller: caller.as_deref(),
+            labels: LabelSource::Config(config, config.owner(route.name.as_str())),
             now: Timestamp::now(),
         };
         let client_request = ClientRequest {

@@ -186,6 +186,7 @@ mod tests {
             address: None,
             id: None,
             caller: None,
+            labels: policy::directory::LabelSource::None,
             now: Timestamp::EPOCH,
         };
         let (path, query) = new.render(&MessageFacts::head(request), &pattern, path)?;

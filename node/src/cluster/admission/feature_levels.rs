@@ -26,7 +26,8 @@ fn passes_looser_check(op: &Op) -> bool {
     let Op::Put { kind, name, doc } = op else {
         return false;
     };
-    if document::is_large(*kind, doc) || names_new_log_field(*kind, doc) {
+    if document::is_large(*kind, doc) || names_new_log_field(*kind, doc) || reads_labels(*kind, doc)
+    {
         return true;
     }
     match kind {
@@ -60,6 +61,27 @@ fn names_address_list(value: &Value) -> bool {
     match value {
         Value::Array(fields) => fields.iter().any(names_address_list),
         Value::String(text) => text.contains("address_list"),
+        _ => false,
+    }
+}
+
+/// True if an object with expressions reads `caller.labels`.
+fn reads_labels(kind: Kind, doc: &[u8]) -> bool {
+    matches!(
+        kind,
+        Kind::Route | Kind::Policy | Kind::Group | Kind::Upstream
+    ) && serde_json::from_slice::<Value>(doc).is_ok_and(|object| names_labels(&object))
+}
+
+/// True if any text has `caller.labels`, also as `caller.?labels` or `caller['labels']`.
+fn names_labels(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(names_labels),
+        Value::Object(fields) => fields.values().any(names_labels),
+        Value::String(text) => text.split("caller").skip(1).any(|rest| {
+            let member = rest.trim_start_matches(|sign: char| !sign.is_alphanumeric());
+            member.starts_with("labels")
+        }),
         _ => false,
     }
 }
@@ -286,6 +308,33 @@ mod tests {
                 doc: document::canonical(&spec),
             };
             assert_eq!(config_change_level(&marks, &[put]).level, level, "{spec}");
+        }
+    }
+
+    #[test]
+    fn only_the_labels_of_a_caller_need_level_4() {
+        let marks = Marks::new(&[]);
+        for (when, level) in [
+            ("caller.consumer in body.labels", 3),
+            ("caller.labels.tier == 'a'", 4),
+            ("caller.?labels.hasValue()", 4),
+            ("'tier' in caller\n[\"labels\"]", 4),
+        ] {
+            for (kind, spec) in [
+                (Kind::Route, json!({"upstreams": [{"when": when}]})),
+                (
+                    Kind::Policy,
+                    json!({"type": "authorize", "deny": [{"when": when}]}),
+                ),
+                (Kind::Group, json!({"policies": {"plan": {"cost": when}}})),
+            ] {
+                let put = Op::Put {
+                    kind,
+                    name: Name::new("a").unwrap(),
+                    doc: document::canonical(&spec),
+                };
+                assert_eq!(config_change_level(&marks, &[put]).level, level, "{spec}");
+            }
         }
     }
 

@@ -49,6 +49,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
         address: None,
         id: None,
         caller: None,
+        labels: policy::directory::LabelSource::None,
         now: Timestamp::from_secs(5),
     };
     let facts = MessageFacts {

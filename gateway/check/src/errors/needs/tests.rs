@@ -301,6 +301,17 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
 }
 
 #[test]
+fn labels_need_a_policy_that_finds_a_consumer() {
+    let config = config(&[]);
+    let set = json!({"headers": {"set": {"x-a": "{caller.labels.customer}"}}});
+    for (policy, expected) in [("people", "needs `caller.labels`"), ("keys", "")] {
+        let route = json!({"upstream": "h1", "request": set, "policies": [policy]});
+        let change = change(&config, &json!({"routes": {"r": route}}));
+        assert_says(&config, &change, expected);
+    }
+}
+
+#[test]
 fn a_claim_that_a_login_drops_is_refused_in_a_rule_and_else_causes_a_warning() {
     let login = |claims: &[&str]| {
         json!({"policies": {"staff": {

@@ -312,6 +312,7 @@ proptest! {
             address: None,
             id: None,
             caller: None,
+            labels: policy::directory::LabelSource::None,
             now: Timestamp::EPOCH,
         };
         let request = ClientRequest { view, body: None };

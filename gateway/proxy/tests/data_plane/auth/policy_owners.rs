@@ -113,6 +113,124 @@ async fn the_consumer_of_a_team_satisfies_no_rule_of_the_platform() {
     assert_eq!(header(&origin.last().head, "x-consumer"), Some("pay.acme"));
 }
 
+/// Returns a consumer with the label `customer`.
+fn customer<'n>(name: &'n str, number: &str) -> (Kind, &'n str, Value) {
+    (
+        Kind::Consumer,
+        name,
+        json!({"labels": {"customer": number}}),
+    )
+}
+
+/// Returns the changes of a request that put the label `customer` into this header.
+fn send_customer(name: &str) -> Value {
+    json!({"headers": {"set": {name: "{caller.labels.?customer.orValue('none')}"}}})
+}
+
+#[tokio::test]
+async fn a_header_gets_the_text_of_a_label_and_nothing_without_a_consumer() {
+    let origin = Origin::with_body("hello").await;
+    let mut objects = vec![route("pay.a", &["pay.keys"]), route("pay.open", &[])];
+    objects[0].2["request"] = send_customer("x-customer");
+    objects[1].2["request"] = json!({"headers": {"set": {"x-count": "{size(caller.labels)}"}}});
+    let gateway = start_teams(&origin, &objects);
+
+    for text in ["0047", "1e3", "null", "{1 + 1}", r#"["a","b"]"#, "Zoë"] {
+        gateway.put(&[customer("pay.acme", text)]).await;
+        assert_eq!(send(&gateway, "GET /pay/a", &key_line(2)).await, 200);
+        assert_eq!(header(&origin.last().head, "x-customer"), Some(text));
+    }
+    assert_eq!(send(&gateway, "GET /pay/open", "Accept: */*").await, 200);
+    assert_eq!(header(&origin.last().head, "x-count"), Some("0"));
+}
+
+#[tokio::test]
+async fn an_expression_reads_only_the_labels_of_its_owners_consumers() {
+    let origin = Origin::with_response(|_| {
+        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
+            .to_owned()
+    })
+    .await;
+    let tag = |name: &str| json!({"type": "transform", "request": send_customer(name)});
+    let objects = [
+        customer("acme", "1"),
+        customer("pay.acme", "2"),
+        (Kind::Policy, "shared", json!({"type": "api-key"})),
+        (Kind::Policy, "tag", tag("x-platform")),
+        (Kind::Policy, "pay.tag", tag("x-team")),
+    ];
+    let gateway = start_teams(&origin, &objects);
+
+    for (keys, seed, for_platform, for_team) in
+        [("shared", 1, "1", "none"), ("pay.keys", 2, "none", "2")]
+    {
+        // The last policy belongs to the platform, and the route to the team.
+        let policies = [keys, "pay.tag", "tag"];
+        let mut plain = route("pay.plain", &policies);
+        plain.2["request"] = send_customer("x-route");
+
+        let mut chosen = route("pay.chosen", &policies);
+        chosen.2.as_object_mut().unwrap().remove("upstream");
+        chosen.2["upstreams"] = json!([{"upstream": "u", "when": "has(caller.labels.customer)"}]);
+
+        let mut composed = route("pay.composed", &policies);
+        composed.2.as_object_mut().unwrap().remove("upstream");
+        let path = "/{caller.labels.?customer.orValue('none')}";
+        composed.2["compose"] = json!({"steps": {"a": {"upstream": "u", "path": path}}});
+        gateway.put(&[plain, chosen, composed]).await;
+
+        let key = key_line(seed);
+        assert_eq!(send(&gateway, "GET /pay/plain", &key).await, 200);
+        let head = origin.last().head;
+        assert_eq!(
+            ["x-platform", "x-team", "x-route"].map(|name| header(&head, name)),
+            [for_platform, for_team, for_team].map(Some)
+        );
+
+        let is_chosen = send(&gateway, "GET /pay/chosen", &key).await == 200;
+        assert_eq!(is_chosen, for_team != "none", "{keys}");
+
+        assert_eq!(send(&gateway, "GET /pay/composed", &key).await, 200);
+        let head = origin.last().head;
+        assert!(head.starts_with(&format!("GET /{for_team} ")), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_cached_page_that_depends_on_labels_is_personal_and_ends_with_them() {
+    let origin = Origin::with_response(|_| {
+        "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=600\r\nContent-Length: 0\r\n\r\n"
+            .to_owned()
+    })
+    .await;
+    let mut objects = vec![
+        route("pay.own", &["pay.keys", "own"]),
+        route("pay.all", &["pay.keys", "shared"]),
+        customer("pay.acme", "1"),
+        (
+            Kind::Policy,
+            "own",
+            json!({"type": "cache", "by": "consumer"}),
+        ),
+        (Kind::Policy, "shared", json!({"type": "cache"})),
+    ];
+    objects[0].2["request"] = send_customer("x-customer");
+    objects[1].2["request"] = send_customer("x-customer");
+    let gateway = start_teams(&origin, &objects);
+
+    for (number, request, forwarded_count) in [
+        ("1", "GET /pay/all", 1),
+        ("1", "GET /pay/all", 2),
+        ("1", "GET /pay/own", 3),
+        ("1", "GET /pay/own", 3),
+        ("2", "GET /pay/own", 4),
+    ] {
+        gateway.put(&[customer("pay.acme", number)]).await;
+        assert_eq!(send(&gateway, request, &key_line(2)).await, 200);
+        assert_eq!(origin.count(), forwarded_count, "{request} with {number}");
+    }
+}
+
 #[tokio::test]
 async fn a_write_invalidates_only_the_pages_of_its_team() {
     let origin = Origin::with_response(|_| {

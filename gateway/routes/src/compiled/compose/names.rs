@@ -73,9 +73,10 @@ impl Source {
         match self {
             Self::Variable(_) => true,
             Self::Item => is_item_client_controlled,
-            Self::Request(fact) => {
-                !matches!(fact, Fact::Caller(_) | Fact::Address | Fact::Id | Fact::Now)
-            }
+            Self::Request(fact) => !matches!(
+                fact,
+                Fact::Caller(_) | Fact::CallerLabels | Fact::Address | Fact::Id | Fact::Now
+            ),
             Self::Step(_) | Self::StepStatus(_) | Self::StepHeaders(_) => false,
         }
     }
