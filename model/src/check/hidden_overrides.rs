@@ -94,12 +94,12 @@ fn check_edited_groups(
                 group,
                 ..
             } = hidden;
-            let (Some(old_winner), Some(old_hidden)) =
-                (old_overrides(winner), old_overrides(group))
+            let Some((old_winner, old_hidden)) = old_overrides(winner).zip(old_overrides(group))
             else {
                 continue;
             };
             let old_pair = old_winner.get(policy).zip(old_hidden.get(policy));
+            // Groups that the consumer gets in this change have their own rule.
             let was_in = |group: &Name| was_member(before, name, &entry.spec, group);
             if old_pair.is_some_and(|(first, later)| hides(first, later))
                 || !was_in(winner)
