@@ -37,7 +37,7 @@ pub(super) fn check(before: &Config, after: &Config, change: &Change, violations
     check_edited_groups(before, after, change, violations);
 }
 
-/// Refuses the groups that a consumer gets if an earlier group hides one of their overrides.
+/// Refuses a group that a consumer gets if an earlier group hides its override.
 fn check_added_groups(
     before: &Config,
     after: &Config,

@@ -39,7 +39,7 @@ pub enum LabelSource<'a> {
     /// No consumer has labels.
     None,
     /// The config, and the owner of the expression. The consumers of other owners have no labels:
-    /// a team must neither read those of the platform, nor forge them for the platform's policies.
+    /// a team must neither read the platform's labels, nor forge labels for shared policies.
     Config(&'a Config, Owner<'a>),
     /// A copy of the caller's labels.
     Copy(&'a Labels),
