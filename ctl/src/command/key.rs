@@ -1,6 +1,8 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
+mod delete;
 mod file;
+mod list;
 
 use std::collections::BTreeMap;
 
@@ -8,29 +10,18 @@ use base::clock::Timestamp;
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
-    api::{
-        GetObject, IssueKey, KeyRequest, KeyRotation, ListObjects, NewKey, Object, RotateKey,
-        RotateKeyRequest,
-    },
+    api::{IssueKey, KeyRequest, KeyRotation, ListObjects, NewKey, RotateKey, RotateKeyRequest},
 };
 use serde_json::Value;
 
-use self::file::parse_keys;
+use self::{delete::Delete, file::parse_keys, list::List};
 use crate::{
     client::{Call, Client},
-    command::{
-        object::{Listing, delete, list, list_with},
-        write::WriteOptions,
-    },
+    command::{object::list_with, write::WriteOptions},
     error::{CommandError, check_lagging},
     global::Global,
     input::{parse_name, read},
-    output::{
-        self, Format,
-        number::quantity,
-        table::{Columns, optional},
-        time::{format_date, format_expiry, format_span},
-    },
+    output::{self, Format, number::quantity, time::format_expiry},
     text::sanitize,
 };
 
@@ -57,18 +48,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         write_options: WriteOptions,
     },
-    /// Revoke a key, or all keys of a consumer.
+    /// Revoke a key and its successors from self-service, or all keys of a consumer.
     #[command(visible_alias = "revoke")]
-    Delete {
-        /// Id of the key.
-        #[arg(required_unless_present = "consumer")]
-        id: Option<String>,
-        /// Revoke all keys of this consumer.
-        #[arg(long, value_name = "NAME", conflicts_with = "id")]
-        consumer: Option<Name>,
-        #[command(flatten)]
-        write_options: WriteOptions,
-    },
+    Delete(Delete),
     /// Rotate a key: issue a new one. The old key expires after the overlap.
     #[command(before_help = "\
 Examples:
@@ -82,8 +64,8 @@ Examples:
         #[command(flatten)]
         write_options: WriteOptions,
     },
-    /// List keys with their dates and their last use, but without the credentials.
-    List,
+    /// List keys with their origins, dates and last use, but without the credentials.
+    List(List),
 }
 
 /// The owner and lifetime of a new key.
@@ -161,15 +143,8 @@ impl Command {
                 let keys = parse_keys(&file, &read(&file)?, verbatim)?;
                 import_keys(global, &client, &file, keys, &options, &write_options).await
             }
-            Self::Delete {
-                id,
-                consumer,
-                write_options,
-            } => match id {
-                Some(id) => delete(global, &client, Kind::Key, &id, &write_options).await,
-                None => revoke_all(global, &client, consumer.as_ref(), &write_options).await,
-            },
-            Self::List => list_keys(global, &client).await,
+            Self::Delete(delete) => delete.run(global, &client).await,
+            Self::List(list) => list.run(global, &client).await,
         }
     }
 }
@@ -214,51 +189,6 @@ async fn import_keys(
     output::warn(&last.warnings);
     // Nodes apply changes in order, so a node with the last key has all of them.
     check_lagging(&last.lagging)
-}
-
-/// Revokes all keys of a consumer. clap ensures that `consumer` is set if the command has no key
-/// id.
-async fn revoke_all(
-    global: &Global,
-    client: &Client,
-    consumer: Option<&Name>,
-    write_options: &WriteOptions,
-) -> Result<(), CommandError> {
-    // Check that the consumer exists. With a mistyped name, a leaked key would stay valid.
-    if let Some(name) = consumer {
-        let get = GetObject {
-            kind: Kind::Consumer,
-            name: name.clone(),
-        };
-        client.call(&get).await?;
-    }
-
-    let mut keys = list(client, Kind::Key).await?;
-    keys.retain(|key| key.spec["consumer"].as_str() == consumer.map(Name::as_str));
-    for key in &keys {
-        delete(global, client, Kind::Key, key.name.as_str(), write_options).await?;
-    }
-    output::write(&format!("Revoked {}.\n", quantity(keys.len(), "key")))
-}
-
-async fn list_keys(global: &Global, client: &Client) -> Result<(), CommandError> {
-    let request = ListObjects {
-        last_use: Some(true),
-        ..ListObjects::new(Kind::Key)
-    };
-    let (Listing { items, silent }, names) =
-        client.with_node_names(list_with(client, request)).await?;
-    output::print_list(global.output, &items, |items| {
-        format_table(items, Timestamp::now().as_secs())
-    })?;
-
-    for id in silent {
-        let node = names.name(id);
-        output::note(&format!(
-            "warning: node {node} did not respond, so its key usage is missing"
-        ));
-    }
-    Ok(())
 }
 
 /// Prints a new key. It can't be retrieved later.
@@ -336,82 +266,5 @@ fn key_location(source: &Value) -> String {
     } else {
         let name = source["header"].as_str().unwrap_or("x-api-key");
         format!("the header `{name}: KEY`")
-    }
-}
-
-/// Formats the keys as a table.
-fn format_table(items: &[Object], now_s: u64) -> String {
-    let text_field = |key: &Object, field: &str| optional(key.spec[field].as_str());
-    Columns::new(items)
-        .column("ID", |key| &key.name)
-        .column("CONSUMER", |key| text_field(key, "consumer"))
-        .column("LABEL", |key| text_field(key, "label"))
-        .column("ENDS WITH", |key| text_field(key, "hint"))
-        .column("CREATED", |key| {
-            optional(key.spec["issued_at_s"].as_u64().map(format_date))
-        })
-        .column("EXPIRES", format_key_expiry)
-        .column("LAST USED", |key| format_last_use(key, now_s))
-        .with_optional(&["CREATED", "ENDS WITH", "LABEL"])
-        .text()
-}
-
-fn format_key_expiry(key: &Object) -> String {
-    let Some(expires_at_s) = key.spec["expires_at_s"].as_u64() else {
-        return "never".to_owned();
-    };
-    let expires_at_ms = expires_at_s.saturating_mul(1_000);
-    format!(
-        "{} ({})",
-        format_date(expires_at_s),
-        format_expiry(expires_at_ms)
-    )
-}
-
-/// Formats the time since the last use, or else the date since which no use is recorded.
-fn format_last_use(key: &Object, now_s: u64) -> String {
-    if let Some(used_at_s) = key.spec["last_used_s"].as_u64() {
-        format!("{} ago", format_span(now_s.saturating_sub(used_at_s)))
-    } else if let Some(since_s) = key.spec["unused_since_s"].as_u64() {
-        format!("not since {}", format_date(since_s))
-    } else {
-        String::new()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_listed_with_their_dates() {
-        let key = |more: serde_json::Value| {
-            let mut spec =
-                serde_json::json!({"consumer": "acme", "hint": "abcd", "issued_at_s": 951_782_400});
-            spec.as_object_mut()
-                .unwrap()
-                .extend(more.as_object().unwrap().clone());
-            serde_json::from_value(serde_json::json!({
-                "kind": "key",
-                "name": "k1",
-                "created": 1,
-                "changed": 1,
-                "spec": spec,
-            }))
-            .unwrap()
-        };
-        let used = key(serde_json::json!({"last_used_s": 951_782_430}));
-        let expired =
-            key(serde_json::json!({"expires_at_s": 951_868_800, "unused_since_s": 951_782_400}));
-        let text = format_table(&[used, expired], 951_782_460);
-        let lines: Vec<&str> = text.lines().collect();
-        assert!(
-            lines[1].ends_with("2000-02-29  never                 30s ago"),
-            "{text}"
-        );
-        assert!(
-            lines[2].ends_with("2000-02-29  2000-03-01 (expired)  not since 2000-02-29"),
-            "{text}"
-        );
     }
 }

@@ -22,7 +22,7 @@ use model::{
 use serde_json::Value;
 
 use self::put::Mode;
-pub(crate) use self::put::Put;
+pub(crate) use self::{list::check_fields, put::Put};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions, report},
@@ -200,6 +200,7 @@ pub(crate) fn delete_request(
         kind,
         name: parse_name(name)?,
         with_keys: None,
+        keep_successors: None,
         dry_run: None,
     };
     Ok(Call::new(&delete, &NoBody, common))

@@ -57,7 +57,7 @@ crate::operations! {
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
         body_bytes_max = FILES_BYTES_MAX, admits_teams = true;
 
-    /// Delete an object. Deleting a key revokes it.
+    /// Delete an object. Deleting a key revokes it, and its successors from self-service.
     DeleteObject {
         /// The kind of the object.
         pub kind: Kind,
@@ -65,6 +65,8 @@ crate::operations! {
         pub name: Name,
         /// For a consumer: also revoke its keys, in the same change.
         pub with_keys: Option<bool>,
+        /// For a key: keep its successors.
+        pub keep_successors: Option<bool>,
         /// Only check the deletion and return its changes, without applying them.
         pub dry_run: Option<bool>,
     }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult,
@@ -108,10 +110,25 @@ crate::operations! {
 }
 
 impl ListObjects {
-    /// The numeric fields for `q` and `sort`. All but the first require the `traffic` parameter.
-    pub const NUMERIC_FIELDS: [&'static str; 7] = [
-        "changed", "requests", "4xx", "errors", "p99", "average", "last_use",
-    ];
+    /// The numeric fields that require the `traffic` parameter.
+    pub const TRAFFIC_FIELDS: [&'static str; 6] =
+        ["requests", "4xx", "errors", "p99", "average", "last_use"];
+
+    /// Returns the numeric fields of a kind, for `q` and `sort`. `expires_in` is in seconds: 0 or
+    /// less for an expired key, and infinite for a key without an expiry.
+    pub fn numeric_fields(kind: Kind) -> Vec<&'static str> {
+        match kind {
+            Kind::Key => vec!["changed", "expires_in"],
+            _ => [["changed"].as_slice(), Self::TRAFFIC_FIELDS.as_slice()].concat(),
+        }
+    }
+
+    /// Returns all fields of a kind that `q` and `sort` can name.
+    pub fn fields(kind: Kind) -> Vec<&'static str> {
+        let mut fields = Self::text_fields(kind).to_vec();
+        fields.extend(Self::numeric_fields(kind));
+        fields
+    }
 
     /// Returns the searchable string fields of a kind. Other fields may contain credentials, which
     /// a viewer could guess character by character.
@@ -131,7 +148,7 @@ impl ListObjects {
             ],
             Kind::Consumer => &["name", "group", "alias", "label"],
             Kind::Upstream => &["name", "target"],
-            Kind::Key => &["name", "consumer", "label", "hint"],
+            Kind::Key => &["name", "consumer", "label", "hint", "origin"],
             Kind::Policy => &["name", "type"],
             Kind::Requirement => &["name", "policy"],
             _ => &["name"],

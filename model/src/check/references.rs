@@ -534,7 +534,16 @@ fn check_deleted(
                 }
             }
         };
-        for_each_reference(after, kind, None, references_of_policy, &mut record);
+        if kind == Kind::Key {
+            // There can be a million keys, and they refer only to consumers.
+            for (_, consumer) in deleted.iter().filter(|(kind, _)| *kind == Kind::Consumer) {
+                for key in after.keys.of_consumer(consumer) {
+                    record(&key.name(), key_references(key));
+                }
+            }
+        } else {
+            for_each_reference(after, kind, None, references_of_policy, &mut record);
+        }
         for (_, name) in after.unreadable.keys().filter(|key| key.0 == kind) {
             record(name, guess(after, kind, name));
         }

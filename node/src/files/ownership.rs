@@ -101,7 +101,6 @@ impl SaveEffect {
 /// Disables consumers with keys instead of deleting them, so that a typo destroys no credentials.
 /// Returns their names, and those of blocked consumers that stay because `puts` don't rename them.
 fn retain_consumers(config: &Config, puts: &[Op], deletions: &mut [Op]) -> Vec<Name> {
-    let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
     let all_deletions = deletions.to_vec();
     let planned = LazyCell::new(|| config.with_ops(puts).with_ops(&all_deletions));
     let is_renamed = |name: &Name| planned.consumer(Owner::Platform, name.as_str()).is_some();
@@ -115,8 +114,8 @@ fn retain_consumers(config: &Config, puts: &[Op], deletions: &mut [Op]) -> Vec<N
         let Some(old) = config.consumers.get(&name) else {
             continue;
         };
-        let must_stay =
-            with_keys.contains(&name) || (block::is_blocked(config, &name) && !is_renamed(&name));
+        let has_keys = config.keys.of_consumer(&name).next().is_some();
+        let must_stay = has_keys || (block::is_blocked(config, &name) && !is_renamed(&name));
         if !must_stay {
             continue;
         }

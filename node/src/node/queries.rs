@@ -76,6 +76,9 @@ async fn get_trusted_proxies(
 pub(crate) struct GetKeyUses {
     pub(crate) first: Name,
     pub(crate) last: Name,
+    /// The only keys in the range that are of interest. Older nodes answer for the whole range.
+    #[serde(default)]
+    pub(crate) only: Option<Vec<Name>>,
 }
 
 /// When a node has last seen API keys. All times are in seconds since the Unix epoch.
@@ -94,13 +97,17 @@ impl PeerQuery for GetKeyUses {
 
 async fn get_key_uses(
     node: Arc<Node>,
-    GetKeyUses { first, last }: GetKeyUses,
+    GetKeyUses { first, last, only }: GetKeyUses,
 ) -> Result<KeyUses, String> {
+    let ranges: Vec<_> = match only {
+        Some(ids) => ids.into_iter().map(|id| id.clone()..=id).collect(),
+        None => vec![first..=last],
+    };
     node.with_gateway(|gateway| KeyUses {
         since_s: gateway.started_at().as_secs(),
-        last_used_s: gateway
-            .key_uses(first..=last)
+        last_used_s: ranges
             .into_iter()
+            .flat_map(|range| gateway.key_uses(range))
             .map(|(name, used_at)| (name, used_at.as_secs()))
             .collect(),
     })

@@ -101,12 +101,8 @@ impl List {
 /// Fails if a word of the filter names an unknown field. The node searches for such a word as plain
 /// text, which can be intended: `CN=api` may be part of an alias. So call this only if nothing
 /// matched.
-fn check_fields(kind: Kind, filter: &str) -> Result<(), CommandError> {
-    let fields = [
-        ListObjects::text_fields(kind),
-        &ListObjects::NUMERIC_FIELDS[..],
-    ]
-    .concat();
+pub(crate) fn check_fields(kind: Kind, filter: &str) -> Result<(), CommandError> {
+    let fields = ListObjects::fields(kind);
     for word in filter.split_whitespace() {
         let Some((field, value)) = word.split_once([':', '=', '<', '>']) else {
             continue;

@@ -4,6 +4,8 @@
 //! The *credential* is the secret that clients send. The config stores only its digest, which is
 //! keyed with the cluster's secret *pepper*.
 
+pub(super) mod revocation;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -41,6 +43,8 @@ const HINT_BYTES: usize = 4;
 const LABEL_BYTES_MAX: usize = 256;
 /// The first character of the public id of a key.
 const ID_PREFIX: char = 'k';
+/// The maximum number of ids that a query for the last use of keys lists.
+const LISTED_IDS_MAX: usize = 256;
 /// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
@@ -416,10 +420,12 @@ pub(super) async fn add_last_use(
     };
     let last = names().max().unwrap_or(first);
 
-    // The query names a range of ids instead of listing each key.
+    // A range is shorter than many ids. But a few keys can have all others between them.
+    let is_short = keys.len() <= LISTED_IDS_MAX;
     let query = GetKeyUses {
         first: first.clone(),
         last: last.clone(),
+        only: is_short.then(|| names().cloned().collect()),
     };
     let cluster = &*node.cluster()?;
     let Answers { answers, silent } = cluster.ask(&query).await;

@@ -390,12 +390,18 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
         kind,
         name,
         with_keys,
+        keep_successors,
         dry_run,
     } = call.parameters;
     let call = call.context;
     if with_keys.is_some() && kind != Kind::Consumer {
         return Err(ApiError::invalid(
             "only consumers have keys: leave out with_keys",
+        ));
+    }
+    if keep_successors.is_some() && kind != Kind::Key {
+        return Err(ApiError::invalid(
+            "only keys have successors: leave out keep_successors",
         ));
     }
     if kind == Kind::RotatingKey {
@@ -405,6 +411,14 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }
 
     let expect = write::read_preconditions(&call.headers, kind, &name)?;
+    if kind == Kind::Key && keep_successors != Some(true) {
+        let revoking =
+            keys::revocation::revoke(&node, &call, &name, &expect, dry_run == Some(true));
+        if let Some(reply) = Box::pin(revoking).await? {
+            return Ok(reply);
+        }
+    }
+
     let find =
         |config: &Config| ApiError::unless_visible(config, &call.caller.visibility, kind, &name);
     let mut before = find(&*config(&node, &call).await?).ok();
@@ -421,7 +435,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }];
     let config = config(&node, &call).await?;
     if with_keys == Some(true) {
-        let consumer_keys = config.keys.iter().filter(|key| key.consumer == name);
+        let consumer_keys = config.keys.of_consumer(&name);
         ops.extend(consumer_keys.map(|key| Op::Delete {
             kind: Kind::Key,
             name: key.name(),

@@ -3,12 +3,17 @@
 //!
 //! A filter is a list of terms that must all match, such as `shop upstream=orders errors>1`.
 
-use std::{cmp::Ordering, collections::HashMap};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeSet, HashMap},
+};
 
+use base::clock::Timestamp;
 use gateway_proxy::PathPattern;
 use model::{
     Config, Dependencies, Kind, Name, PolicyCatalog, Visibility,
     api::{ListObjects, TrafficRow},
+    key::{KeyOrigin, StoredKey},
     route::PathMatch,
 };
 
@@ -93,6 +98,7 @@ fn searchable_texts<'c>(
                 ("consumer", key.consumer.as_str()),
                 ("label", key.label()),
                 ("hint", key.hint()),
+                ("origin", key.origin().map_or("", KeyOrigin::as_str)),
             ]);
         }
         Kind::Requirement => {
@@ -145,6 +151,8 @@ pub(super) struct Search<'q> {
     kind: Kind,
     conditions: Vec<Condition<'q>>,
     order: Option<Order<'q>>,
+    /// The time from which `expires_in` counts.
+    now: Timestamp,
 }
 
 /// The parameter `sort`: `field`, or `-field` for descending order.
@@ -167,6 +175,7 @@ impl<'q> Order<'q> {
 struct Candidate<'a> {
     config: &'a Config,
     traffic: &'a Traffic,
+    now: Timestamp,
     kind: Kind,
     name: &'a Name,
     /// The searchable strings, each after the name of its field.
@@ -206,6 +215,12 @@ impl Candidate<'_> {
             let stored = self.config.get(self.kind, self.name);
             return stored.map_or(0.0, |stored| stored.changed.0 as f64);
         }
+        if field == "expires_in" {
+            let key = self.config.keys.get(self.name.as_str());
+            let expires_at = key.and_then(StoredKey::expires_at);
+            let seconds_left = |at: Timestamp| at.as_secs() as f64 - self.now.as_secs() as f64;
+            return expires_at.map_or(f64::INFINITY, seconds_left);
+        }
         self.traffic
             .get(self.name.as_str())
             .and_then(|row| traffic_statistic(row, field))
@@ -231,8 +246,7 @@ impl<'q> Search<'q> {
         has_traffic: bool,
     ) -> Result<Self, ApiError> {
         let check_traffic = |field: &str| {
-            // Of the numeric fields, only the first one, `changed`, is not about traffic.
-            if !has_traffic && ListObjects::NUMERIC_FIELDS[1..].contains(&field) {
+            if !has_traffic && ListObjects::TRAFFIC_FIELDS.contains(&field) {
                 return Err(ApiError::invalid(format!(
                     "{field} needs the parameter traffic, as traffic=1h"
                 )));
@@ -257,11 +271,7 @@ impl<'q> Search<'q> {
 
         let order = sort.map(Order::parse);
         if let Some(Order { field, .. }) = order {
-            let fields = [
-                ListObjects::text_fields(kind),
-                &ListObjects::NUMERIC_FIELDS[..],
-            ]
-            .concat();
+            let fields = ListObjects::fields(kind);
             if !fields.contains(&field) {
                 return Err(ApiError::invalid(format!(
                     "sort is {field:?}: say one of {}",
@@ -275,6 +285,7 @@ impl<'q> Search<'q> {
             kind,
             conditions,
             order,
+            now: Timestamp::now(),
         })
     }
 
@@ -308,6 +319,38 @@ impl<'q> Search<'q> {
         (page, total)
     }
 
+    /// Returns the sorted names of the visible objects that can match. If a condition limits them
+    /// to a few, no other object is read.
+    fn candidates(&self, config: &Config, visibility: &Visibility, traffic: &Traffic) -> Vec<Name> {
+        let narrow = |condition: &Condition<'_>| match *condition {
+            Condition::Equals("consumer", consumers) if self.kind == Kind::Key => {
+                let consumers = consumers.split(',').filter_map(|text| Name::new(text).ok());
+                let keys = consumers.flat_map(|consumer| config.keys.of_consumer(&consumer));
+                Some(BTreeSet::from_iter(keys.map(StoredKey::name)))
+            }
+            // All statistics of an object without requests are 0.
+            Condition::Compares(field, Ordering::Greater, limit)
+                if limit >= 0.0 && ListObjects::TRAFFIC_FIELDS.contains(&field) =>
+            {
+                let is_above = |row: &TrafficRow| traffic_statistic(row, field) > Some(limit);
+                let rows = traffic.iter().filter(|(_, row)| is_above(row));
+                let names = rows.filter_map(|(name, _)| Name::new(name).ok());
+                // A deleted object can still have statistics.
+                let existing = names.filter(|name| config.get(self.kind, name).is_some());
+                Some(BTreeSet::from_iter(existing))
+            }
+            _ => None,
+        };
+
+        match self.conditions.iter().find_map(narrow) {
+            Some(names) => names
+                .into_iter()
+                .filter(|name| config.is_visible(visibility, self.kind, name))
+                .collect(),
+            None => config.visible_names(visibility, self.kind).collect(),
+        }
+    }
+
     /// Returns the names of the matching objects, in the requested order.
     fn find_matches(
         &self,
@@ -316,7 +359,7 @@ impl<'q> Search<'q> {
         catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
     ) -> Vec<Name> {
-        let names: Vec<Name> = config.visible_names(visibility, self.kind).collect();
+        let names = self.candidates(config, visibility, traffic);
         // No field has an empty name, so without an order the sort values stay empty.
         let sort_field = self.order.map_or("", |order| order.field);
         let mut hits = Vec::new();
@@ -331,6 +374,7 @@ impl<'q> Search<'q> {
             let candidate = Candidate {
                 config,
                 traffic,
+                now: self.now,
                 kind: self.kind,
                 name,
                 texts: searchable_texts(config, self.kind, name, &used).unwrap_or_default(),
@@ -371,7 +415,7 @@ fn parse_condition(kind: Kind, word: &str) -> Condition<'_> {
     let field = &word[..operator_index];
     let value = &word[operator_index + 1..];
     let is_text_field = ListObjects::text_fields(kind).contains(&field);
-    let is_numeric_field = ListObjects::NUMERIC_FIELDS.contains(&field);
+    let is_numeric_field = ListObjects::numeric_fields(kind).contains(&field);
     match (word.as_bytes()[operator_index], value.parse::<f64>()) {
         (b':', _) if is_text_field => Condition::Contains(Some(field), value),
         (b'=', _) if is_text_field => Condition::Equals(field, value),
@@ -548,6 +592,95 @@ mod tests {
             ("errors>many", ""),
         ] {
             assert_eq!(find(filter, None), expected, "{filter}");
+        }
+    }
+
+    /// Returns a config with a key for each id, consumer, origin and expiry.
+    fn with_keys(keys: &[(&str, &str, &str, Option<u64>)]) -> Config {
+        let mut ops = vec![Op::Put {
+            kind: Kind::Team,
+            name: Name::new("pay").unwrap(),
+            doc: b"{}".as_slice().into(),
+        }];
+        for (id, consumer, origin, expires_at_s) in keys {
+            let key = serde_json::json!({
+                "consumer": consumer,
+                "digest": "0".repeat(64),
+                "hint": "",
+                "issued_at_s": 1,
+                "origin": origin,
+                "expires_at_s": expires_at_s,
+            });
+            ops.push(Op::Put {
+                kind: Kind::Key,
+                name: Name::new(id).unwrap(),
+                doc: model::document::canonical(&key),
+            });
+        }
+        Config::default().with_ops(&ops)
+    }
+
+    fn join(names: &[Name]) -> String {
+        names.iter().map(Name::as_str).collect()
+    }
+
+    #[test]
+    fn keys_are_found_by_their_origin_and_expiry() {
+        let config = with_keys(&[
+            ("a", "ann", "created", None),
+            ("b", "ann", "self_service", Some(1_000)),
+            ("c", "bob", "imported", Some(1_001)),
+        ]);
+        let catalog = policies_standard::standard();
+        for (filter, expected) in [
+            ("origin=self_service,imported", "bc"),
+            ("expires_in<1", "b"),
+            ("expires_in>0", "ac"),
+            ("expires_in>0 expires_in<60", "c"),
+            ("consumer=ann expires_in>0", "a"),
+        ] {
+            let mut search = Search::read(Kind::Key, filter, None, false).unwrap();
+            search.now = Timestamp::from_secs(1_000);
+            let names = search.find_matches(&config, &Visibility::ALL, &catalog, &Traffic::new());
+            assert_eq!(join(&names), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn a_search_for_consumers_reads_only_their_visible_keys() {
+        let config = with_keys(&[
+            ("a", "pay.bob", "created", None),
+            ("b", "ann", "created", None),
+            ("c", "ann-2", "created", None),
+            ("d", "pay.bob", "created", None),
+        ]);
+        let search = Search::read(Kind::Key, "consumer=ann,pay.bob,ann,", None, false).unwrap();
+        for (team, expected) in [(None, "abd"), (Name::new("pay").ok(), "ad")] {
+            let names = search.candidates(&config, &Visibility::new(team), &Traffic::new());
+            assert_eq!(join(&names), expected);
+        }
+    }
+
+    #[test]
+    fn a_search_for_errors_reads_only_the_objects_that_have_some() {
+        let config = Config::default().with_ops(&["a", "b", "c"].map(|name| Op::Put {
+            kind: Kind::Consumer,
+            name: Name::new(name).unwrap(),
+            doc: b"{}".as_slice().into(),
+        }));
+        let rows = [("a", 0), ("b", 1), ("deleted", 1)].map(|(name, errors)| {
+            let row = TrafficRow {
+                requests: 9,
+                errors: Some(errors),
+                ..TrafficRow::default()
+            };
+            (name.to_owned(), row)
+        });
+        let traffic = Traffic::from(rows);
+        for (filter, expected) in [("errors>0", "b"), ("errors>-1", "abc"), ("errors<1", "abc")] {
+            let search = Search::read(Kind::Consumer, filter, None, true).unwrap();
+            let names = search.candidates(&config, &Visibility::ALL, &traffic);
+            assert_eq!(join(&names), expected, "{filter}");
         }
     }
 

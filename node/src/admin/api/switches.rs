@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use base::clock::Timestamp;
 use model::{
-    Config, Kind, Visibility,
+    Config, Visibility,
     api::{ListSwitches, ListedDrain, NamedSwitch, SwitchList, SwitchResult},
     block::is_blocked,
     cluster::ClusterChange,
@@ -56,8 +56,11 @@ fn list_visible(config: &Config, visibility: &Visibility, now: Timestamp) -> Swi
         list.blocks = blocks::list(&config.switches.blocks, now);
     }
 
-    let consumers = config.visible_names(visibility, Kind::Consumer);
-    list.consumers = consumers.filter(|name| is_blocked(config, name)).collect();
+    for (name, entry) in &config.consumers {
+        if entry.spec.disabled && visibility.includes(name.as_str()) && is_blocked(config, name) {
+            list.consumers.push(name.clone());
+        }
+    }
     list.maintenances = maintenance::list(config, visibility);
     list
 }

@@ -132,6 +132,11 @@ impl ApiError {
         self.status == StatusCode::CONFLICT && self.code == "conflict"
     }
 
+    /// True if an object was not in the state that the write has expected.
+    pub(crate) fn is_failed_precondition(&self) -> bool {
+        self.status == StatusCode::PRECONDITION_FAILED
+    }
+
     pub(crate) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", detail)
     }

@@ -431,10 +431,10 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
 
     if let Some(consumer) = harm.consumer.as_deref()
         && harm.failure.status == Some(401)
+        && let Ok(consumer) = Name::new(consumer)
     {
-        let expired = config.keys.iter().filter(|key| {
-            key.consumer.as_str() == consumer && key.is_expired(Timestamp::from_secs(now_s))
-        });
+        let keys = config.keys.of_consumer(&consumer);
+        let expired = keys.filter(|key| key.is_expired(Timestamp::from_secs(now_s)));
         names.extend(expired.map(|key| format!("expired key {}", key.id())));
     }
 

@@ -101,8 +101,8 @@ impl Undo {
         for consumer in deleted_consumers {
             let count = config
                 .keys
-                .iter()
-                .filter(|key| key.consumer == *consumer && !is_revoked(&key.name()))
+                .of_consumer(consumer)
+                .filter(|key| !is_revoked(&key.name()))
                 .count();
             let keys = match count {
                 0 => continue,
