@@ -16,7 +16,7 @@ mod lacking;
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
-use imbl::{OrdMap, ordmap::DiffItem};
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, Revision};
@@ -263,6 +263,17 @@ impl QuotaUsage {
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
     by_key: OrdMap<u64, Arc<QuotaUsage>>,
+    /// The keys that have a consumer, each after the [`hash_name`] of that consumer.
+    by_consumer: OrdSet<(u32, u64)>,
+}
+
+/// Stands for the name of a consumer in an index, which so needs no copy of the name.
+fn hash_name(consumer: &str) -> u32 {
+    crc32fast::hash(consumer.as_bytes())
+}
+
+fn index_entry(usage: &QuotaUsage) -> Option<(u32, u64)> {
+    Some((hash_name(consumer_in(&usage.by)?), usage.key))
 }
 
 impl Usage {
@@ -329,12 +340,27 @@ impl Usage {
 
     /// Replaces the usage of a key.
     pub fn insert(&mut self, usage: QuotaUsage) {
-        self.by_key.insert(usage.key, Arc::new(usage));
+        let usage = Arc::new(usage);
+        let old = self.by_key.insert(usage.key, usage.clone());
+        // Most reports only raise a count.
+        if old.as_ref().is_some_and(|old| old.by == usage.by) {
+            return;
+        }
+
+        if let Some(entry) = old.as_deref().and_then(index_entry) {
+            self.by_consumer.remove(&entry);
+        }
+        if let Some(entry) = index_entry(&usage) {
+            self.by_consumer.insert(entry);
+        }
     }
 
     /// Deletes the usage of a key.
     pub fn remove(&mut self, key: u64) {
-        self.by_key.remove(&key);
+        let old = self.by_key.remove(&key);
+        if let Some(entry) = old.as_deref().and_then(index_entry) {
+            self.by_consumer.remove(&entry);
+        }
     }
 
     /// Returns the usage of a key.
@@ -345,6 +371,22 @@ impl Usage {
     /// Returns the usage of all keys in the order of the keys.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<QuotaUsage>> {
         self.by_key.values()
+    }
+
+    /// Returns the usage of a consumer's keys in the order of the keys. Reads no other keys.
+    pub fn of_consumer(&self, consumer: &str) -> Vec<&QuotaUsage> {
+        let hash = hash_name(consumer);
+        self.by_consumer
+            .range::<_, (u32, u64)>((hash, 0)..=(hash, u64::MAX))
+            .filter_map(|(_, key)| self.by_key.get(key))
+            .map(Arc::as_ref)
+            .filter(|used| consumer_in(&used.by) == Some(consumer))
+            .collect()
+    }
+
+    /// Returns the number of keys that have a consumer.
+    pub fn consumer_key_count(&self) -> usize {
+        self.by_consumer.len()
     }
 
     /// Returns true if both are clones of the same value. Does not compare the content.
@@ -401,6 +443,31 @@ mod tests {
                 })
                 .collect(),
         }
+    }
+
+    #[test]
+    fn the_index_of_consumers_follows_each_change() {
+        let mut usage = Usage::default();
+        // The first two names have the same hash.
+        for (key, by) in [
+            (1, "consumer plumless"),
+            (2, "consumer buckeroo"),
+            (3, "route a, consumer plumless"),
+            (4, "consumer plumless"),
+            (4, "address 192.0.2.1"),
+            (5, "consumer plumless"),
+            (5, "consumer plumless"),
+        ] {
+            usage.insert(QuotaUsage {
+                by: by.to_owned(),
+                ..used(key, 24, &[])
+            });
+        }
+        usage.remove(1);
+
+        let found = usage.of_consumer("plumless");
+        assert_eq!(Vec::from_iter(found.iter().map(|used| used.key)), [3, 5]);
+        assert_eq!(usage.consumer_key_count(), 3);
     }
 
     #[test]

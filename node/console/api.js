@@ -175,8 +175,8 @@ export const failedRequest = (id) => get(`requests/${segment(id)}`);
 /** @param {string} [consumer] @returns {Promise<Api.LimitReport>} */
 export const limits = (consumer) => get("limits", { limit: 1000, consumer });
 
-/** @param {string} [consumer] @returns {Promise<Api.QuotaReport>} */
-export const quotas = (consumer) => get("usage", { limit: 1000, consumer });
+/** @param {Query} query @returns {Promise<Api.QuotaReport>} */
+export const quotas = (query) => get("usage", { limit: 1000, ...query });
 
 /** @param {Query} query @returns {Promise<Api.TrafficReport>} */
 export const traffic = (query) => get("traffic", { ...fixedRange(), ...query });

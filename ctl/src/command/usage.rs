@@ -85,6 +85,7 @@ impl Usage {
             limit: Some(self.limit),
             policy: self.policy,
             consumer: self.consumer,
+            consumers: None,
         };
         let (report, names) = client.with_node_names(client.call(&request)).await?;
         if global.output == Format::Csv {

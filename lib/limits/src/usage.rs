@@ -51,13 +51,22 @@ impl Usage {
 }
 
 impl Limiter {
-    /// Calls `visit` for each key that is in use, with its name if this node has had a request for
-    /// it. This reads the whole table. `visit` must be quick, and must not call the limiter.
-    pub fn for_each_key(&self, now: Timestamp, mut visit: impl FnMut(Usage, Option<&KeyName>)) {
+    /// Calls `visit` for each key that is in use and has a wanted rule, with its name if this node
+    /// has had a request for it. This reads the rule of each key in the table. Both functions must
+    /// be quick, and must not call the limiter.
+    pub fn for_each_key(
+        &self,
+        now: Timestamp,
+        is_wanted: impl Fn(Rule) -> bool,
+        mut visit: impl FnMut(Usage, Option<&KeyName>),
+    ) {
         let context = self.context(now);
         for shard in self.table.shards() {
             let mut shard = shard.lock();
             for (key, counter) in &mut shard.counters {
+                if !is_wanted(counter.rule()) {
+                    continue;
+                }
                 counter.expire(context.now);
                 if counter.used() > 0 || counter.is_contended(context.now) {
                     visit(

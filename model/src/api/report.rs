@@ -35,6 +35,8 @@ crate::operations! {
         pub policy: Option<Name>,
         /// Only the keys that count the requests of this consumer.
         pub consumer: Option<Name>,
+        /// The same for several consumers, with commas between their names.
+        pub consumers: Option<String>,
     }: GET "/v1/usage", Viewer => 200 QuotaReport, admits_teams = true;
 
     /// Reset the usage of quotas in the current period on all nodes.

@@ -42,7 +42,7 @@ export async function load() {
     api.traffic({ ...query, limit: 300 }),
     api.traffic({ ...query, by: "reason,policy", limit: 50 }),
     api.list("keys", { q: `consumer=${name}`, last_use: true }),
-    loadLimits(name),
+    loadLimits({ consumer: name }),
     api.history({ consumer: name, limit: 10 }),
   ]);
   const { groups, disabled, labels } = consumer.spec;
@@ -144,6 +144,12 @@ function reasonTable({ rows, total }) {
   });
 }
 
+/** Where a key came from, as "self-service from k1". @param {Api.ShownKey} key */
+function describeOrigin({ origin, replaces }) {
+  const how = origin?.replace("_", "-");
+  return replaces ? `${how} from ${replaces}` : how;
+}
+
 /** @param {Api.Item<Api.ShownKey>[]} rows */
 function keyTable(rows) {
   return table({
@@ -160,6 +166,7 @@ function keyTable(rows) {
         cell: ({ name, spec }) => [name, spec.hint && h("span", { class: "quiet" }, `\u00a0…${spec.hint}`)],
       },
       { name: "Label", field: "label", value: (key) => key.spec.label },
+      { name: "Origin", field: "origin", isMinor: true, value: ({ spec }) => describeOrigin(spec) },
       {
         name: "Issued",
         field: "issued",

@@ -27,11 +27,16 @@ export const command = () =>
     });
 
 export async function load() {
-  const [{ items, total }, limitsOf] = await Promise.all([
-    api.list("consumers", { ...search(), traffic: timeRange(), team: chosenTeam() }),
-    loadLimits(),
+  const { items, total } = await api.list("consumers", {
+    ...search(),
+    traffic: timeRange(),
+    team: chosenTeam(),
+  });
+  const consumers = items.map((item) => item.name).join();
+  const [keys, limitsOf] = await Promise.all([
+    api.list("keys", { q: `consumer=${consumers}`, limit: 10000 }),
+    loadLimits({ consumers }),
   ]);
-  const keys = await api.list("keys", { q: `consumer=${items.map((item) => item.name)}`, limit: 10000 });
   const keysOf = Map.groupBy(keys.items.map((key) => key.spec), (key) => key.consumer);
   return () => [
     heading(

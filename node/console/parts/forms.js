@@ -447,16 +447,18 @@ export function remove({ kind, name, changed }) {
   const hasPage = ["route", "consumer", "upstream"].includes(kind);
   propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, async () => {
     const planned = effects(await api.remove(path, name));
-    const keys = planned.steps.filter((step) => step.kind !== kind);
+    const keys = planned.steps.filter((step) => step.kind !== kind || step.name !== name);
+    const others = isKey
+      ? `its successors from self-service (${keys.map((key) => key.name).join(", ")})`
+      : `${plural(keys.length, "key")} of ${name}`;
+    const deleteCommand = gwctl([noun(kind), "delete", name]);
     return {
       ...planned,
-      warning: keys.length
-        ? `This also revokes ${plural(keys.length, "key")} of ${name} permanently.`
-        : undefined,
+      warning: keys.length ? `This also revokes ${others} permanently.` : undefined,
       base: changed,
-      command: [...keys, { kind, name }].map((one) => gwctl([noun(one.kind), "delete", one.name])).join(
-        " && ",
-      ),
+      command: keys.length && !isKey
+        ? `${gwctl(["key", "delete"], { consumer: name })} && ${deleteCommand}`
+        : deleteCommand,
       next: isKey ? undefined : link(hasPage ? { page: path } : { page: "config", kind }),
       make: (options) => api.remove(path, name, options),
     };

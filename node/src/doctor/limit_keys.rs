@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::{CheckContext, NAMED_MAX};
-use crate::tasks::quotas::room::{INVENTED_KEYS_MAX, Room};
+use crate::tasks::quotas::room::{Room, may_have_full_policy};
 
 /// An eviction is reported for this long.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
@@ -29,7 +29,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Returns a problem if the store has no room for further keys of a quota.
 fn describe_full_quotas(usage: &Usage, config: &Config) -> Option<FoundProblem> {
-    if usage.key_count() < INVENTED_KEYS_MAX {
+    if !may_have_full_policy(usage) {
         return None;
     }
     let room = Room::new(usage, config, KEYS_MAX, None);

@@ -14,7 +14,9 @@ fn invented(number: u64) -> Request {
 fn count_keys(cluster: &Cluster, node: usize) -> usize {
     let member = &cluster.nodes[node];
     let mut keys = 0;
-    member.limiter.for_each_key(member.clock, |_, _| keys += 1);
+    member
+        .limiter
+        .for_each_key(member.clock, |_| true, |_, _| keys += 1);
     keys
 }
 

@@ -55,7 +55,8 @@ impl View {
     fn find_keys(&self, query: &FindKeys) -> Vec<QuotaUsage> {
         let now = Timestamp::now();
         let mut keys = Vec::new();
-        self.limiter.for_each_key(now, |usage, name| {
+        let is_wanted = |rule: Rule| rule.period().is_some() == query.of_quotas;
+        self.limiter.for_each_key(now, is_wanted, |usage, name| {
             if keys.len() >= KEYS_MAX || !query.selects_type(&usage, now) {
                 return;
             }

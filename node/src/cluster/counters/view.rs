@@ -182,10 +182,9 @@ impl View {
                 && selection.matches(&name.limit.policy, &name.by)
         };
         let mut selected = Vec::new();
-        self.limiter.for_each_key(Timestamp::now(), |usage, name| {
-            let is_selected =
-                selects_all || name.is_some_and(matches) || remote_names.contains_key(&usage.key);
-            if is_selected && is_wanted(usage.rule) {
+        let now = Timestamp::now();
+        self.limiter.for_each_key(now, is_wanted, |usage, name| {
+            if selects_all || name.is_some_and(matches) || remote_names.contains_key(&usage.key) {
                 selected.push(usage);
             }
         });

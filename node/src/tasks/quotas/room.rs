@@ -89,6 +89,15 @@ fn has_ended(used: &QuotaUsage, now: Option<Timestamp>) -> bool {
     now.is_some_and(|now| Timestamp::from_secs(used.ends_at_s) + Period::END_GRACE < now)
 }
 
+/// False if a [`Room`] for [`KEYS_MAX`] keys would have no full policy. Reads no key.
+pub(crate) fn may_have_full_policy(usage: &Usage) -> bool {
+    let keys = usage.key_count();
+    let invented_max = keys - usage.consumer_key_count();
+    keys >= KEYS_MAX - RESERVED_KEYS
+        || invented_max >= INVENTED_KEYS_MAX
+        || keys + invented_max >= KEYS_MAX
+}
+
 impl<'u> Room<'u> {
     pub(crate) fn new(
         usage: &'u Usage,
@@ -295,6 +304,24 @@ mod tests {
         assert_eq!(Vec::from_iter(room.full_policies()), ["free"]);
         assert!((60_000..INVENTED_KEYS_MAX).all(|_| room.take("paid", "")));
         assert!(room.into_deletions().is_empty());
+    }
+
+    #[test]
+    fn the_keys_of_many_consumers_need_no_search_for_a_full_policy() {
+        let mut usage = Usage::default();
+        let keys = 1..=INVENTED_KEYS_MAX as u64;
+        for key in keys.clone() {
+            usage.insert(current(key, "paid", 1));
+        }
+        assert!(may_have_full_policy(&usage));
+
+        for key in keys.step_by(100) {
+            usage.insert(of_consumer(current(key, "paid", 1)));
+        }
+        assert!(!may_have_full_policy(&usage));
+        let config = config();
+        let room = Room::new(&usage, &config, KEYS_MAX, NOW);
+        assert_eq!(room.full_policies().count(), 0);
     }
 
     #[test]

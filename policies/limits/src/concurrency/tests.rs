@@ -75,11 +75,11 @@ fn requests_in_flight_are_limited() {
     assert_eq!(node.in_flight(&built, 9).len(), 3);
 
     let mut names = Vec::new();
-    node.world
-        .rates
-        .unwrap()
-        .limiter()
-        .for_each_key(Timestamp::EPOCH, |_, name| names.extend(name.cloned()));
+    node.world.rates.unwrap().limiter().for_each_key(
+        Timestamp::EPOCH,
+        |_| true,
+        |_, name| names.extend(name.cloned()),
+    );
     assert!(
         names.iter().any(|name| &*name.by == "address 127.0.0.1"),
         "{names:?}"

@@ -80,9 +80,11 @@ impl Node {
     fn keys(&self) -> Vec<(limits::Usage, Option<KeyName>)> {
         let mut keys = Vec::new();
         let now = Timestamp::from_micros(self.now_us);
-        self.rates()
-            .limiter()
-            .for_each_key(now, |usage, name| keys.push((usage, name.cloned())));
+        self.rates().limiter().for_each_key(
+            now,
+            |_| true,
+            |usage, name| keys.push((usage, name.cloned())),
+        );
         keys
     }
 

@@ -92,7 +92,7 @@ fn a_reservation_may_take_the_whole_smallest_limit_and_is_settled_in_each_limit(
     assert_eq!(node.finish(node.send(r#"{"n":300}"#), total("7"), 2), 7);
     let mut used = Vec::new();
     let limiter = node.world.rates.as_ref().unwrap().limiter();
-    limiter.for_each_key(Timestamp::now(), |usage, _| used.push(usage.used));
+    limiter.for_each_key(Timestamp::now(), |_| true, |usage, _| used.push(usage.used));
     assert_eq!(used, [7, 7]);
 }
 
