@@ -25,12 +25,13 @@
 //!   `tests/tests/clusters/consensus/backup_restore.rs`, also from a member of a lost majority.
 //! - Promise 12: the fault matrix in containers; `tests/chaos/tests/faults/containers`;
 //!   `tests/tests/clusters/proxy/floating/takeover.rs`.
-//! - Promise 13: every run of the fault matrix.
+//! - Promise 13: every run of the fault matrix; `tests/chaos/tests/faults/bill.rs`.
 //! - Promise 14: the fault matrix (`tests/chaos/src/releases.rs`);
 //!   `tests/tests/clusters/consensus/files.rs`.
 
 mod atomic;
 mod autonomy;
+mod bill;
 mod corruption;
 mod durability;
 mod floating;
@@ -48,6 +49,7 @@ mod usage;
 use std::fmt;
 
 pub use self::{
+    bill::BillReport,
     corruption::DamagedStart,
     idempotent::RepeatedRequest,
     restored::{Restored, State},
@@ -207,6 +209,7 @@ const CHECKS: &[(u8, Check)] = &[
     (11, restored::check),
     (12, floating::check),
     (13, usage::check),
+    (13, Observed::bill_mismatches),
 ];
 
 /// A violation of a promise.

@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod advice;
 mod balancer;
+pub mod bill;
 pub mod cluster;
 pub mod dns;
 pub mod docker;

@@ -54,8 +54,9 @@ const CONDA_TESTS: &str = "package(tests) & test(/^discovery::(gateway_api|regis
 /// The tests that fail without io_uring.
 const IO_URING_TESTS: &str = "test(with_io_uring)";
 /// The tests that only run by their names, and in `cargo xtask long`, so that CI fits its time. Each
-/// needs the machine for itself or computes for long, and a quicker test covers the same code.
+/// needs the machine for itself or takes long, and a quicker test covers the same code.
 const LONG_TESTS: &str = "package(chaos) & test(containers::) & not test(the_compose_cluster) \
+    | package(chaos) & test(/^bill::/) \
     | package(tests) & test(/^proxy::floating::handover::|::injected_stale_reads/) \
     | package(traffic) & test(/(^|::)(simulation|situations)::/)";
 

@@ -76,6 +76,8 @@ pub struct Experiment {
     /// Clients of the admin API.
     pub recording: Recording,
     keys: Keys,
+    /// False if the cluster begins with the previous release, whose bill has no groups.
+    checks_bill: bool,
     /// `None` if the cluster begins with the previous release.
     releases: Option<Releases>,
     /// The Raft term when the fault begins.
@@ -105,6 +107,7 @@ impl Experiment {
         let disks = disks.then(|| Disks::mount(nodes)).transpose()?;
         // A site raises the feature level, which ends the way back to the previous release.
         let has_site = build_before.is_none();
+        let checks_bill = build_before.is_none();
         let nodes = platform.form_of(
             build_before.unwrap_or_else(|| platform.build()),
             nodes,
@@ -140,6 +143,7 @@ impl Experiment {
             targets,
             recording,
             keys,
+            checks_bill,
             releases,
             first_term,
             expected_elections: 0,
@@ -206,6 +210,13 @@ impl Experiment {
     pub fn wait_for_writes(&self) {
         self.recording.wait_for_writes(WRITES);
         self.observe_floating_ips();
+    }
+
+    /// Moves a consumer of the routes with quotas to another plan.
+    pub fn change_plan(&mut self) {
+        let members = self.nodes.members();
+        self.recording
+            .record_write(|| self.quotas.change_plan(&members));
     }
 
     /// Waits for this time, while clients continue.

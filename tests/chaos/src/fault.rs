@@ -116,10 +116,12 @@ impl Fault {
     }
 
     /// Injects the fault, ends it again, and waits until the cluster works. Observes the floating
-    /// IPs before and after the fault.
+    /// IPs and changes a consumer's plan before and after the fault.
     pub fn run(&self, experiment: &mut Experiment) {
         experiment.add_floating_ips();
+        experiment.change_plan();
         (self.inject)(experiment);
+        experiment.change_plan();
         experiment.wait_for_writes();
     }
 

@@ -15,8 +15,11 @@ use std::{
 };
 
 use phalanx_tests::{
-    Admin, Member, http,
-    invariant::{LimitedRequest, Usage, UsageReport, UsageRow},
+    Admin, Member,
+    bill::{Bill, Split},
+    http,
+    invariant::{BillReport, LimitedRequest, Usage, UsageReport, UsageRow},
+    until,
 };
 use serde_json::{Map, Value, json};
 
@@ -30,6 +33,8 @@ pub const TENANT_QUOTA: &str = "tenant-quota";
 /// A rate limit of 10 per hour for each value of `x-tenant`.
 pub const TENANT_RATE_LIMIT: &str = "tenant-rate";
 
+/// A second route with [`CONSUMER_QUOTA`] and the target.
+const REPORTS: &str = "reports";
 /// A route with [`CONSUMER_QUOTA`] and a fixed 200.
 const GREETING: &str = "greeting";
 /// A route with [`CONSUMER_QUOTA`] and a fixed 503, whose body is this name.
@@ -40,6 +45,10 @@ const CAPPED: &str = "capped";
 const CAPPED_LIMIT: u64 = 15;
 /// A consumer that sends a request to each node in each round.
 const STEADY: &str = "steady";
+/// A consumer that sends a request to each node in every second round, and changes its plan.
+const SWITCHING: &str = "switching";
+/// The groups that [`SWITCHING`] has, one after another.
+const PLANS: [&[&str]; 3] = [&["free"], &["paid"], &["paid", "extra"]];
 /// A consumer that sends a few requests, and then pauses for 20 s.
 const PAUSING: &str = "pausing";
 /// The number of consumers that begin one after another. Each is active for 2 s.
@@ -63,7 +72,7 @@ impl QuotaRoutes {
             admin.must("POST", "/v1/apply?wait=all", &body);
         };
 
-        let mut names = vec![STEADY.to_owned(), PAUSING.to_owned(), CAPPED.to_owned()];
+        let mut names = Vec::from([STEADY, PAUSING, CAPPED, SWITCHING].map(str::to_owned));
         names.extend((0..NEWCOMERS).map(newcomer));
         let consumers: Map<String, Value> =
             names.iter().map(|name| (name.clone(), json!({}))).collect();
@@ -85,6 +94,14 @@ impl QuotaRoutes {
         let capped = json!({"limit": {"requests": CAPPED_LIMIT, "per": "month"}});
         let by_tenant = json!({"header": "x-tenant"});
         let path = |policy: &str| json!([{"path": {"exact": format!("/{policy}")}}]);
+        let counted = |name: &str| {
+            json!({
+                "match": path(name),
+                "policies": ["quota-keys", CONSUMER_QUOTA],
+                "request": {"headers": {"set": {"x-groups": "{caller.groups.join(' ')}"}}},
+                "upstream": "counting",
+            })
+        };
         apply(json!({
             "version": 1,
             "upstreams": {"counting": {"targets": [{"address": target.address.to_string()}]}},
@@ -94,8 +111,13 @@ impl QuotaRoutes {
                 TENANT_QUOTA: {"type": "quota", "by": by_tenant, "limit": monthly},
                 TENANT_RATE_LIMIT: {"type": "rate-limit", "by": by_tenant, "limit": hourly},
             },
-            "groups": {CAPPED: {"policies": {CONSUMER_QUOTA: capped}}},
-            "consumers": {CAPPED: {"groups": [CAPPED]}},
+            "groups": {
+                CAPPED: {"policies": {CONSUMER_QUOTA: capped}},
+                "free": {},
+                "paid": {},
+                "extra": {},
+            },
+            "consumers": {CAPPED: {"groups": [CAPPED]}, SWITCHING: {"groups": PLANS[0]}},
             "routes": {
                 GREETING: {
                     "match": path(GREETING),
@@ -107,11 +129,8 @@ impl QuotaRoutes {
                     "policies": ["quota-keys", CONSUMER_QUOTA],
                     "respond": {"status": 503, "body": MAINTENANCE},
                 },
-                CONSUMER_QUOTA: {
-                    "match": path(CONSUMER_QUOTA),
-                    "policies": ["quota-keys", CONSUMER_QUOTA],
-                    "upstream": "counting",
-                },
+                CONSUMER_QUOTA: counted(CONSUMER_QUOTA),
+                REPORTS: counted(REPORTS),
                 TENANT_QUOTA: {
                     "match": path(TENANT_QUOTA),
                     "policies": [TENANT_QUOTA],
@@ -147,6 +166,7 @@ struct Shared {
 pub struct QuotaClients {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
+    plan_changes: usize,
 }
 
 impl QuotaClients {
@@ -163,14 +183,39 @@ impl QuotaClients {
         Self {
             shared: Arc::new(shared),
             threads: Vec::new(),
+            plan_changes: 0,
         }
     }
 
-    /// Starts a client of this node, which sends about 20 requests per second.
+    /// Starts a client of this node, which sends about 25 requests per second.
     pub fn add(&mut self, member: Member) {
         let shared = self.shared.clone();
         self.threads
             .push(thread::spawn(move || Client::new(&shared, &member).run()));
+    }
+
+    /// Sends one request of each kind to this node.
+    pub fn send_round(&self, member: &Member) {
+        Client::new(&self.shared, member).send_round(0);
+    }
+
+    /// Moves a consumer to its next plan through one of these nodes, and returns the revision.
+    pub fn change_plan(&mut self, members: &[Member]) -> u64 {
+        self.plan_changes += 1;
+        let spec = json!({"groups": PLANS[self.plan_changes % PLANS.len()]});
+        let target = format!("/v1/consumers/{SWITCHING}?timeout=2s");
+        let key = format!("plan {}", self.plan_changes);
+        let headers = [("idempotency-key", key.as_str())];
+        until("the plan is changed", || {
+            members.iter().find_map(|member| {
+                let answer = member
+                    .admin
+                    .ask_with("PUT", &target, &headers, &spec)
+                    .ok()?;
+                let revision = answer.json()["revision"].as_u64();
+                revision.filter(|_| answer.status == 200)
+            })
+        })
     }
 
     /// Sends one request for each of `count` new tenants to this node, and asserts that all
@@ -190,16 +235,20 @@ impl QuotaClients {
     }
 
     /// Stops the clients, and returns the served and the failed requests.
-    pub fn stop(self) -> Usage {
+    pub fn stop(mut self) -> Usage {
         self.shared.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().expect("a client does not panic");
         }
+        self.usage()
+    }
 
-        let failed = std::mem::take(&mut *lock(&self.shared.failed));
+    /// Returns the served and the failed requests so far. No request may be open.
+    pub fn usage(&self) -> Usage {
+        let failed = lock(&self.shared.failed).clone();
         let mut served = self.shared.routes.target.served(self.shared.began);
         served.retain(|id, _| !failed.contains_key(id));
-        let greeted = std::mem::take(&mut *lock(&self.shared.greeted));
+        let greeted = lock(&self.shared.greeted).clone();
         Usage {
             served: served.into_values().chain(greeted).collect(),
             limits: BTreeMap::from([(format!("consumer {CAPPED}"), CAPPED_LIMIT)]),
@@ -228,21 +277,27 @@ impl<'a> Client<'a> {
     fn run(mut self) {
         let mut round = 0_usize;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            self.send_as_consumer(STEADY, CONSUMER_QUOTA);
-            if round.is_multiple_of(2) {
-                self.send_as_consumer(CAPPED, CONSUMER_QUOTA);
-            }
-            if round % 200 < 3 {
-                self.send_as_consumer(PAUSING, CONSUMER_QUOTA);
-            }
-            if round.is_multiple_of(10) {
-                self.send_as_consumer(&newcomer((round / 20) % NEWCOMERS), CONSUMER_QUOTA);
-                self.send_as_consumer(STEADY, GREETING);
-                self.send_as_consumer(STEADY, MAINTENANCE);
-                self.send_as_new_tenant(TENANT_QUOTA);
-            }
+            self.send_round(round);
             round += 1;
             thread::park_timeout(PAUSE);
+        }
+    }
+
+    fn send_round(&mut self, round: usize) {
+        self.send_as_consumer(STEADY, CONSUMER_QUOTA);
+        if round.is_multiple_of(2) {
+            self.send_as_consumer(CAPPED, CONSUMER_QUOTA);
+            self.send_as_consumer(SWITCHING, CONSUMER_QUOTA);
+        }
+        if round % 200 < 3 {
+            self.send_as_consumer(PAUSING, CONSUMER_QUOTA);
+        }
+        if round.is_multiple_of(10) {
+            self.send_as_consumer(&newcomer((round / 20) % NEWCOMERS), CONSUMER_QUOTA);
+            self.send_as_consumer(STEADY, GREETING);
+            self.send_as_consumer(STEADY, MAINTENANCE);
+            self.send_as_consumer(SWITCHING, REPORTS);
+            self.send_as_new_tenant(TENANT_QUOTA);
         }
     }
 
@@ -286,6 +341,8 @@ impl<'a> Client<'a> {
         let request = LimitedRequest {
             policy,
             by,
+            route: route.to_owned(),
+            groups: Vec::new(),
             node: self.member.name.clone(),
             at_us: to_us(self.shared.began.elapsed()),
         };
@@ -330,6 +387,21 @@ pub fn read_usage(members: &[Member]) -> Vec<UsageReport> {
                 policy,
                 keys: keys.ok_or_else(|| body.to_string()),
                 rows: items.map(to_row).collect(),
+            });
+        }
+    }
+    reports
+}
+
+/// Reads the bill from each of these nodes, once for each `--by`.
+pub fn read_bills(members: &[Member]) -> Vec<BillReport> {
+    let mut reports = Vec::new();
+    for member in members {
+        for split in Split::ALL {
+            reports.push(BillReport {
+                node: member.name.clone(),
+                split,
+                bill: Bill::read(&member.admin, split),
             });
         }
     }

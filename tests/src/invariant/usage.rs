@@ -18,12 +18,12 @@ use std::{
     ops::RangeInclusive,
 };
 
-use super::{Impairment, Observed};
+use super::{BillReport, Impairment, Observed};
 
 /// A node passes each count on within this time, in microseconds (quota.md).
 const SAVE_INTERVAL_US: u64 = 5_000_000;
 /// The maximum number of problems that are listed for one report, and of listed refusals.
-const LISTED_MAX: usize = 5;
+pub(super) const LISTED_MAX: usize = 5;
 
 /// A request to a route with a limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +32,10 @@ pub struct LimitedRequest {
     pub policy: &'static str,
     /// The key, as `gwctl usage` shows it, such as `consumer acme`.
     pub by: String,
+    /// The name of the route.
+    pub route: String,
+    /// The sorted groups of the consumer, as the target has seen them. Empty for other requests.
+    pub groups: Vec<String>,
     /// The node that the client used.
     pub node: String,
     /// When the request reached the target, or else was sent, in microseconds since the beginning.
@@ -102,13 +106,15 @@ pub struct Usage {
     pub losses: Vec<AcceptedLoss>,
     /// A report of each quota from each remaining member.
     pub reports: Vec<UsageReport>,
+    /// The bill of each remaining member, once for each `--by`.
+    pub bills: Vec<BillReport>,
 }
 
 /// The counts that a key may have.
 #[derive(Debug, Clone, Copy, Default)]
-struct Bounds {
-    min: u64,
-    max: u64,
+pub(super) struct Bounds {
+    pub(super) min: u64,
+    pub(super) max: u64,
 }
 
 /// The bounds of the keys of one policy.
@@ -194,7 +200,7 @@ fn bounds_by_policy(observed: &Observed) -> BTreeMap<&str, BoundsByKey<'_>> {
 }
 
 /// Returns the period whose requests may be missing after this event.
-fn unsaved_period(observed: &Observed, loss: &AcceptedLoss) -> RangeInclusive<u64> {
+pub(super) fn unsaved_period(observed: &Observed, loss: &AcceptedLoss) -> RangeInclusive<u64> {
     let until_us = match loss.reason {
         LossReason::Killed => could_save_until_us(observed, loss),
         LossReason::Evicted => loss.from_us,
@@ -272,6 +278,8 @@ mod tests {
         LimitedRequest {
             policy: "plan",
             by: "consumer acme".to_owned(),
+            route: "orders".to_owned(),
+            groups: Vec::new(),
             node: "node1".to_owned(),
             at_us: second * SECOND_US,
         }

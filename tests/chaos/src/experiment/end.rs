@@ -3,7 +3,7 @@
 use super::{Experiment, PREFIX};
 use crate::{
     metrics::{Metric, Metrics, quantile},
-    quotas::read_usage,
+    quotas::{read_bills, read_usage},
     releases::Releases,
 };
 use phalanx_tests::{
@@ -87,6 +87,12 @@ impl Experiment {
             observed.usage.reports = read_usage(&members);
             observed.usage_mismatches().is_empty()
         });
+        if self.checks_bill {
+            try_until_true(|| {
+                observed.usage.bills = read_bills(&members);
+                observed.bill_mismatches().is_empty()
+            });
+        }
 
         let log = |index| (self.nodes.member(index).name, self.nodes.log(index));
         let logs = self.nodes.indexes().into_iter().map(log).collect();

@@ -1,4 +1,4 @@
-//! A target that records the requests of each consumer and tenant.
+//! A target that records the requests of each consumer and tenant, with their routes and groups.
 
 use std::{
     collections::BTreeMap,
@@ -59,9 +59,16 @@ fn parse(head: &str, at_us: u64) -> Option<(u64, LimitedRequest)> {
             (CONSUMER_QUOTA, format!("consumer {consumer}"))
         }
     };
+    let path = head.split(' ').nth(1)?;
+    let groups = header(&head, "x-groups").unwrap_or_default();
+    let mut groups: Vec<String> = groups.split_whitespace().map(str::to_owned).collect();
+    groups.sort();
+
     let request = LimitedRequest {
         policy,
         by,
+        route: path.strip_prefix('/')?.to_owned(),
+        groups,
         node: header(&head, "x-test-node")?.to_owned(),
         at_us,
     };

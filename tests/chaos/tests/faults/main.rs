@@ -1,5 +1,6 @@
 //! Injects faults into clusters, and checks the promises of docs/inside/reliability.md.
 
+mod bill;
 mod containers;
 mod full;
 mod matrix;

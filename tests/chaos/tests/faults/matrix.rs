@@ -21,6 +21,7 @@ fn assert_promises_hold(platform: Platform, name: &str) {
     assert!(!ended.observed.reports.samples.is_empty() && !ended.observed.reports.views.is_empty());
     assert!(!ended.observed.revoked.is_empty() && ended.observed.restored.is_some());
     assert!(!ended.observed.usage.served.is_empty() && !ended.observed.usage.reports.is_empty());
+    assert!(!ended.observed.usage.bills.is_empty());
     assert_eq!(
         ended.observed.floating_ips.is_empty(),
         platform == Platform::Processes
