@@ -1,15 +1,11 @@
 //! Follows `docs/recipes/attacks.md` as it is written, and checks the effect of each step.
 
-use std::{collections::BTreeMap, fs, mem, path::Path};
+use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use phalanx_tests::{Cluster, gwctl::Gwctl, gwnode, http, until};
-use tempfile::TempDir;
+use phalanx_tests::{Cluster, gwnode, http, until};
 
-use super::{
-    doc_examples::{ROOT, blocks},
-    doc_exports::split_words,
-};
+use super::recipe::Recipe;
 
 /// The address that the recipe names.
 const ATTACKER: &str = "203.0.113.7";
@@ -54,65 +50,22 @@ fn country_database() -> Vec<u8> {
 /// A reader of the recipe. Its node takes the test for a trusted proxy.
 struct Reader {
     cluster: Cluster,
-    gwctl: Gwctl,
-    /// The documents and commands that have not run yet.
-    steps: Vec<String>,
-    dir: TempDir,
+    recipe: Recipe,
 }
 
 impl Reader {
     fn new() -> Self {
-        let page = fs::read_to_string(Path::new(ROOT).join("docs/recipes/attacks.md")).unwrap();
-        let mut steps = Vec::new();
-        for block in blocks(&page) {
-            match block.language {
-                "sh" => steps.extend(block.text.replace("\\\n", " ").lines().map(str::to_owned)),
-                "yaml" => steps.push(block.text),
-                "yaml,part" => steps.push(format!("version: 1\n{}", block.text)),
-                _ => {}
-            }
-        }
-
         let proxies = ("PHALANX_TRUSTED_PROXIES".to_owned(), "127.0.0.1".to_owned());
         let cluster = Cluster::form_of(gwnode(), BTreeMap::from([proxies]), 1);
-        let dir = TempDir::new().unwrap();
-        let token = cluster.formed["admin_token"].as_str().unwrap();
-        let gwctl = Gwctl::with_token(dir.path(), &cluster, token);
+        let recipe = Recipe::open("attacks.md", &[], &cluster);
         for (line, input) in [
             ("secret set users", "ann:right"),
             ("apply -f - --wait all", OWN_CONFIG),
         ] {
-            let output = gwctl.feed(line, input);
+            let output = recipe.gwctl.feed(line, input);
             assert_eq!(output.code, 0, "{output:?}");
         }
-        Self {
-            cluster,
-            gwctl,
-            steps,
-            dir,
-        }
-    }
-
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.dir.path().join(name), content).unwrap();
-    }
-
-    /// Runs the first command or document that contains `text`, and returns the output.
-    fn run(&mut self, text: &str) -> String {
-        let position = self.steps.iter().position(|step| step.contains(text));
-        let index = position.unwrap_or_else(|| panic!("the recipe has no step with `{text}`"));
-        let mut step = self.steps.remove(index);
-        if !step.starts_with("gwctl ") {
-            let apply = "gwctl apply -f gateway.yaml --wait all".to_owned();
-            self.write("gateway.yaml", mem::replace(&mut step, apply));
-        }
-
-        let words = split_words(step.split(" #").next().unwrap());
-        let mut command = self.gwctl.command("");
-        command.args(&words[1..]).current_dir(self.dir.path());
-        let output = Gwctl::finish(command, "");
-        assert_eq!(output.code, 0, "{step}: {output:?}");
-        output.out
+        Self { cluster, recipe }
     }
 
     /// Requests `HOST/PATH` as a browser does.
@@ -147,36 +100,38 @@ impl Reader {
 }
 
 fn ban(reader: &mut Reader) {
-    reader.run("password_wrong");
+    reader.recipe.run("password_wrong");
     reader.guess(ATTACKER, API, 10);
     assert_eq!(reader.send(ATTACKER, LOGIN, "right").status, 429);
     reader.guess(NEIGHBOUR, API, 10);
-    assert!(reader.run("limits --policy").contains(ATTACKER));
+    assert!(reader.recipe.run("limits --policy").contains(ATTACKER));
 
-    reader.run(" --by ");
+    reader.recipe.run(" --by ");
     reader.wait_for(ATTACKER, 200);
     reader.wait_for(NEIGHBOUR, 429);
-    reader.run(" --all");
+    reader.recipe.run(" --all");
     reader.wait_for(NEIGHBOUR, 200);
 
-    reader.run("few-at-once");
+    reader.recipe.run("few-at-once");
     reader.guess(ATTACKER, LOGIN, 5);
     reader.wait_for(ATTACKER, 200);
 }
 
 fn block(reader: &mut Reader) {
-    reader.run("block add");
+    reader.recipe.run("block add");
     reader.wait_for(ATTACKER, 403);
     reader.wait_for(NEIGHBOUR, 200);
-    assert!(reader.run("block list").contains(ATTACKER));
-    reader.run("block delete");
+    assert!(reader.recipe.run("block list").contains(ATTACKER));
+    reader.recipe.run("block delete");
     reader.wait_for(ATTACKER, 200);
 }
 
 fn deny_lists(reader: &mut Reader) {
-    reader.write("country.mmdb", country_database());
-    reader.write("drop.txt", "; DROP\n192.0.2.0/24 ; SBL1\n");
-    reader.run("address_lists:");
+    reader.recipe.write("country.mmdb", country_database());
+    reader
+        .recipe
+        .write("drop.txt", "; DROP\n192.0.2.0/24 ; SBL1\n");
+    reader.recipe.run("address_lists:");
     for (address, status) in [
         ("192.0.2.1", 403),
         (FOREIGNER, 403),
@@ -186,23 +141,25 @@ fn deny_lists(reader: &mut Reader) {
         reader.wait_for(address, status);
     }
 
-    reader.write("drop.txt", format!("192.0.2.0/24\n{ATTACKER}\n"));
-    reader.run("address-list set");
+    reader
+        .recipe
+        .write("drop.txt", format!("192.0.2.0/24\n{ATTACKER}\n"));
+    reader.recipe.run("address-list set");
     reader.wait_for(ATTACKER, 403);
     reader.wait_for(NEIGHBOUR, 200);
 }
 
 fn maintain(reader: &mut Reader) {
     let page = "<h1>Back soon</h1>";
-    reader.write("sorry.html", page);
-    reader.run("maintenance start");
+    reader.recipe.write("sorry.html", page);
+    reader.recipe.run("maintenance start");
     let answer = reader.wait_for(NEIGHBOUR, 503);
     assert_eq!(answer.body, page.as_bytes());
     assert!(answer.header("retry-after").is_some());
     reader.wait_for(OFFICE, 200);
     assert_eq!(reader.send(NEIGHBOUR, LOGIN, "wrong").status, 401);
 
-    reader.run("maintenance stop");
+    reader.recipe.run("maintenance stop");
     reader.wait_for(NEIGHBOUR, 200);
 }
 
@@ -213,5 +170,5 @@ fn each_step_of_the_recipe_against_attacks_has_its_effect() {
     block(&mut reader);
     deny_lists(&mut reader);
     maintain(&mut reader);
-    assert!(reader.steps.is_empty(), "not tested: {:?}", reader.steps);
+    reader.recipe.finish();
 }
