@@ -6,6 +6,7 @@ mod client_logins;
 mod encryption;
 mod identity;
 mod key_revocation;
+mod key_successors;
 mod roles;
 mod secret_rotation;
 mod stolen_node;

@@ -164,6 +164,7 @@ fn a_deletion_checks_its_options_and_preconditions(admin: &Admin) {
         ("DELETE groups/b", "there is no group b"),
         ("DELETE groups/b?dry_run=true", "there is no group b"),
         ("DELETE groups/a?with_keys=true", "only consumers"),
+        ("DELETE groups/a?keep_successors=true", "only keys"),
         ("DELETE rotating_keys/a", "deletes this key itself"),
         ("DELETE groups/a?confirm_within=999ms", "confirm_within"),
         ("DELETE groups/a?confirm_within=3601s", "confirm_within"),
