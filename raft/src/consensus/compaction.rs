@@ -4,7 +4,8 @@
 //! By default, a snapshot is due after 10,000 entries or 32 MiB of entries. The threshold in bytes
 //! is at least half of the last snapshot (Ongaro, "Consensus: Bridging Theory and Practice",
 //! section 5.1.2). A snapshot is also due when the state has lost half of its size, and at least 32
-//! MiB, and when chunks are useless. At most 1,000 entries and 16 MiB remain before the snapshot.
+//! MiB, when chunks are useless, and after a very large change. At most 1,000 entries and 16 MiB
+//! remain before the snapshot.
 //!
 //! openraft reads all entries that are committed together into memory before it applies them. So a
 //! follower that catches up can hold about as much as the leader's log.
@@ -152,7 +153,8 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
         };
         let blocker = inner.state_machine.try_sweep().await.ok()?;
         let frees_files = sizes.new_entries > 0 && blocker == Some(SweepBlocker::OldSnapshot);
-        if sizes.is_snapshot_due(&inner.settings) || frees_files {
+        let fills_store = sizes.new_entries > 0 && inner.state_machine.store_needs_snapshot();
+        if sizes.is_snapshot_due(&inner.settings) || frees_files || fills_store {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
             // After a timeout, the next round repeats the request.

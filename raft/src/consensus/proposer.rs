@@ -21,6 +21,7 @@
 //! The task commits revocations while another thread checks a batch. Then it checks the batch's
 //! tokens, roles, owners, preconditions and references to deleted objects again. If a change drops
 //! out, the later changes of its batch get a full check. After a restriction, the whole batch does.
+//! A single edit needs no second check if only API keys were deleted that it does not name.
 //!
 //! A *restriction*, such as a new deny entry or CRL, overtakes the check of a change:
 //!
@@ -549,9 +550,12 @@ impl Worker {
 
     /// Checks a batch again after revocations, and proposes it. Nothing overtakes this check, so
     /// revocations can't starve a change. The first check has begun in `term`.
-    async fn propose_overtaken(&mut self, first: CheckedBatch, term: u64) -> Vec<Job> {
+    async fn propose_overtaken(&mut self, mut first: CheckedBatch, term: u64) -> Vec<Job> {
         if !self.is_ready() {
             return first.into_jobs();
+        }
+        if self.term() == term && first.relink(&self.state_machine.state()) {
+            return self.conclude(first).await;
         }
 
         let jobs: Vec<Job> = first.admitted.into_iter().map(|(job, _)| job).collect();
@@ -583,6 +587,7 @@ impl Worker {
             refused,
             unchecked,
             revision,
+            ..
         } = batch;
 
         let mut outcome = self.commit(admitted).await;

@@ -133,6 +133,11 @@ impl StateMachine {
         self.store.bytes()
     }
 
+    /// True if a large change reaches the store only with the next snapshot.
+    pub(crate) fn store_needs_snapshot(&self) -> bool {
+        self.store.needs_snapshot()
+    }
+
     /// The change that awaits confirmation, with its deadline.
     pub(crate) fn waiting(&self) -> watch::Receiver<Option<PendingConfirmation>> {
         self.waiting.subscribe()
@@ -276,6 +281,10 @@ fn apply_entries(
             store.write(std::mem::take(&mut steps), &state)?;
         }
         responses.push(chunks.apply(&mut state, &entry, &mut steps)?);
+    }
+    // Compaction looks for a backlog when the state is published.
+    if store.is_large(&steps) {
+        store.write(std::mem::take(&mut steps), &state)?;
     }
     Ok(AppliedBatch {
         state,

@@ -4,11 +4,14 @@
 
 mod edit;
 
+use std::collections::BTreeSet;
+
 use model::{
-    Code, Config, Kind, Name, NodeId, Revision, Visibility,
+    Code, Config, Kind, Name, NodeId, Op, Revision, Visibility,
     cluster::{Cluster, ClusterChange, Role},
     feature::FeatureLevel,
     files::ContentsChange,
+    key::KeyChange,
 };
 
 use super::{Job, Proposal};
@@ -37,6 +40,8 @@ pub(super) struct CheckedBatch {
     pub(super) unchecked: Vec<Job>,
     /// The revision of the config after all admitted requests are applied.
     pub(super) revision: Revision,
+    /// The state against which the first job was checked.
+    checked_against: Box<State>,
 }
 
 impl CheckedBatch {
@@ -45,6 +50,54 @@ impl CheckedBatch {
         let admitted = self.admitted.into_iter().map(|(job, _)| job);
         let refused = self.refused.into_iter().map(|(job, _)| job);
         admitted.chain(refused).chain(self.unchecked).collect()
+    }
+
+    /// Ties the only admitted edit to the state `now`, if it was overtaken only by the deletion of
+    /// API keys that it does not name. No object refers to a key, so its check still holds. Returns
+    /// `false` if the batch needs a second check, which takes seconds for a large change.
+    pub(super) fn relink(&mut self, now: &State) -> bool {
+        let [(job, request)] = &mut self.admitted[..] else {
+            return false;
+        };
+        let Proposal::Edit(edit) = &job.proposal else {
+            return false;
+        };
+        let Command::Change(change) = &mut request.command else {
+            return false;
+        };
+
+        let before = &self.checked_against;
+        let mut expected = before.config.clone();
+        expected.revision = now.config.revision;
+        expected.keys = now.config.keys.clone();
+        if expected != now.config || before.cluster != now.cluster {
+            return false;
+        }
+
+        let mut deleted = BTreeSet::new();
+        for difference in before.config.keys.changes(&now.config.keys) {
+            let KeyChange::Removed(key) = difference else {
+                return false;
+            };
+            deleted.insert(key.id());
+        }
+        let written = edit.ops.iter().map(Op::name);
+        let mut named = written
+            .chain(edit.expect.iter().map(|expect| &expect.name))
+            .chain(edit.unrevoked.iter().map(|(_, name)| name));
+        if named.any(|name| deleted.contains(name.as_str())) {
+            return false;
+        }
+
+        let has_effect = self.revision != change.base;
+        change.base = now.config.revision;
+        request.link.after = now.made_by;
+        self.revision = if has_effect {
+            change.base.next()
+        } else {
+            change.base
+        };
+        true
     }
 }
 
@@ -99,13 +152,15 @@ pub(super) fn check(
     levels: &Levels,
     admission: &dyn Admission,
 ) -> CheckedBatch {
+    let state = state_machine.state();
+    let checked_against = Box::new(state.clone());
     let State {
         config,
         made_by,
         cluster,
         history,
         ..
-    } = state_machine.state();
+    } = state;
     let waiting = history
         .unconfirmed()
         .map(|change| state_machine.waiting_for(change));
@@ -151,6 +206,7 @@ pub(super) fn check(
         refused,
         unchecked,
         revision: projected.config.revision,
+        checked_against,
     }
 }
 

@@ -9,6 +9,9 @@
 //! that most are overwritten in memory. The next start replays the missing reports from the log.
 //! They reach the store with the next other change or snapshot, or after 4 MiB of reports.
 //!
+//! A very large change takes seconds to write, and no revocation must wait for that. So it stays in
+//! a *backlog*, with the changes after it, until the snapshot that it causes.
+//!
 //! A batch has at most 256 records. sled copies a page for each write, and frees the copies only
 //! when no running operation can see them. A batch is one operation, while single writes free their
 //! copies at once. A copy of the log does not need their atomicity.
@@ -37,7 +40,7 @@ use crate::{
 
 /// The store is rebuilt if it is this many times larger than a snapshot, plus the slack.
 const AMPLIFICATION_MAX: u64 = 4;
-/// Maximum size of the changes that wait in memory during a rebuild. Further changes block.
+/// Maximum size of the changes that join a backlog. Further changes block.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// The size of the store is measured again after this many bytes were written.
 const MEASURE_AFTER_BYTES: usize = 64 << 10;
@@ -53,6 +56,8 @@ pub(crate) struct StoreLimits {
     /// Maximum size of the deferred steps, including overwritten ones. This limits their memory,
     /// and the work of the next start.
     pub(crate) deferred_bytes: usize,
+    /// A change with more steps begins a backlog.
+    pub(crate) large_steps: usize,
 }
 
 impl Default for StoreLimits {
@@ -61,11 +66,12 @@ impl Default for StoreLimits {
             batch_steps: 256,
             slack_bytes: 16 << 20,
             deferred_bytes: 4 << 20,
+            large_steps: 50_000,
         }
     }
 }
 
-/// The only user of a node's store. All methods except [`StoreWriter::bytes`] block the thread.
+/// The only user of a node's store. The methods that read or write it block the thread.
 pub(crate) struct StoreWriter {
     stores: Arc<dyn Stores>,
     boot: BootIdFile,
@@ -73,7 +79,7 @@ pub(crate) struct StoreWriter {
     limits: StoreLimits,
     /// `None` before the store is loaded or built, and after a failed rebuild.
     open: Mutex<Option<OpenStore>>,
-    /// `Some` during [`StoreWriter::shrink`].
+    /// `Some` during [`StoreWriter::shrink`], and until a very large change is written.
     backlog: Mutex<Option<Backlog>>,
     bytes: AtomicU64,
 }
@@ -105,9 +111,10 @@ impl DeferredSteps {
     }
 }
 
-/// The changes that were applied while the store was rebuilt.
+/// The changes that were applied after the state of the [`OpenStore`].
 struct Backlog {
     steps: Vec<Step>,
+    /// The size of the steps, without a large change that has begun the backlog.
     bytes: usize,
     /// The state after these steps.
     state: State,
@@ -185,12 +192,32 @@ impl StoreWriter {
         steps.len() >= self.limits.batch_steps / 2
     }
 
+    /// True if these steps begin a backlog.
+    pub(crate) fn is_large(&self, steps: &[Step]) -> bool {
+        steps.len() > self.limits.large_steps
+    }
+
+    /// True if a large backlog waits for [`StoreWriter::write_deferred`].
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        let backlog = self.backlog.lock();
+        backlog
+            .as_ref()
+            .is_some_and(|backlog| self.is_large(&backlog.steps))
+    }
+
     /// Writes the steps that lead from the previous state to `state`. Calls must not overlap.
     pub(crate) fn write(&self, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
         let bytes: usize = steps.iter().map(Step::bytes).sum();
-        // During a rebuild, queue the steps. If the backlog is full, the lock below waits for the
-        // rebuild.
-        if let Some(backlog) = &mut *self.backlog.lock()
+        let mut queued = self.backlog.lock();
+        if queued.is_none() && self.is_large(&steps) {
+            *queued = Some(Backlog {
+                steps,
+                bytes: 0,
+                state: state.clone(),
+            });
+            return Ok(());
+        }
+        if let Some(backlog) = &mut *queued
             && backlog.bytes + bytes <= BACKLOG_BYTES_MAX
         {
             backlog.steps.append(&mut steps);
@@ -198,11 +225,14 @@ impl StoreWriter {
             backlog.state = state.clone();
             return Ok(());
         }
+        drop(queued);
 
+        // If the backlog is full, this waits for the rebuild or the write that has begun.
         let mut open = self.open.lock();
         let open = open
             .as_mut()
             .ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
+        self.write_backlog(open)?;
 
         let is_usage =
             !steps.is_empty() && steps.iter().all(|step| step.key().starts_with(&[USAGE]));
@@ -212,6 +242,28 @@ impl StoreWriter {
             return Ok(());
         }
         self.write_to(open, steps, state)
+    }
+
+    /// Writes the backlog and ends it. Changes continue while its first part is written.
+    fn write_backlog(&self, open: &mut OpenStore) -> Result<(), Error> {
+        let first = self.backlog.lock().as_mut().map(|backlog| Backlog {
+            steps: mem::take(&mut backlog.steps),
+            bytes: mem::take(&mut backlog.bytes),
+            state: backlog.state.clone(),
+        });
+        self.write_part(open, first)?;
+
+        let rest = self.backlog.lock().take();
+        self.write_part(open, rest)
+    }
+
+    fn write_part(&self, open: &mut OpenStore, part: Option<Backlog>) -> Result<(), Error> {
+        match part {
+            Some(part) if part.state.applied != open.state.applied => {
+                self.write_to(open, part.steps, &part.state)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Writes the deferred steps, and then `steps`.
@@ -245,17 +297,19 @@ impl StoreWriter {
         Ok(())
     }
 
-    /// Writes the deferred steps. Call this for each snapshot, because a store that is older than
-    /// the snapshot must be rebuilt at the next start.
+    /// Writes the deferred steps and the backlog. Call this for each snapshot, because a store that
+    /// is older than the snapshot must be rebuilt at the next start.
     pub(crate) fn write_deferred(&self) -> Result<(), Error> {
         let mut open = self.open.lock();
-        match &mut *open {
-            Some(open) if open.deferred.bytes > 0 => {
-                let state = open.state.clone();
-                self.write_to(open, Vec::new(), &state)
-            }
-            _ => Ok(()),
+        let Some(open) = &mut *open else {
+            return Ok(());
+        };
+        self.write_backlog(open)?;
+        if open.deferred.bytes == 0 {
+            return Ok(());
         }
+        let state = open.state.clone();
+        self.write_to(open, Vec::new(), &state)
     }
 
     /// Replaces the store by a new store that contains `state`.
@@ -263,6 +317,7 @@ impl StoreWriter {
         let mut open = self.open.lock();
         // The old store is closed before its files are removed.
         *open = None;
+        *self.backlog.lock() = None;
         *open = Some(self.build(state.clone())?);
         Ok(())
     }
@@ -277,7 +332,7 @@ impl StoreWriter {
             return Ok(());
         };
 
-        *self.backlog.lock() = Some(Backlog {
+        self.backlog.lock().get_or_insert_with(|| Backlog {
             steps: Vec::new(),
             bytes: 0,
             state: state.clone(),
@@ -286,14 +341,10 @@ impl StoreWriter {
         drop(store);
 
         let built = self.build(state);
-        let backlog = self.backlog.lock().take();
-        let open = open.insert(built?);
-        match backlog {
-            Some(backlog) if backlog.state.applied != open.state.applied => {
-                self.write_to(open, backlog.steps, &backlog.state)
-            }
-            _ => Ok(()),
+        if built.is_err() {
+            *self.backlog.lock() = None;
         }
+        self.write_backlog(open.insert(built?))
     }
 
     fn build(&self, state: State) -> Result<OpenStore, Error> {

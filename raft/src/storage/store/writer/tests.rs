@@ -88,6 +88,7 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
     let limits = StoreLimits {
         slack_bytes: 1 << 20,
         deferred_bytes: 1 << 10,
+        large_steps: 4_000,
         ..StoreLimits::default()
     };
     let writer = StoreWriter::new(stores, boot, Some("boot".into()), limits);
@@ -144,6 +145,39 @@ fn a_large_change_is_stored_without_a_large_batch() {
         );
     }
     assert!((1..=writer.limits.batch_steps).contains(&hooks.lock().largest_batch));
+}
+
+#[test]
+fn a_very_large_change_and_the_changes_after_it_wait_for_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = State::default();
+    let (writer, _) = start(dir.path());
+    change(&writer, &mut state, consumers(1)).unwrap();
+    let before = state.applied;
+
+    change(&writer, &mut state, consumers(2_100)).unwrap();
+    let deletion = Op::Delete {
+        kind: Kind::Consumer,
+        name: Name::new("c7").unwrap(),
+    };
+    change(&writer, &mut state, vec![deletion]).unwrap();
+    assert_eq!(stored(&writer).applied, before);
+    assert!(writer.needs_snapshot());
+
+    writer.write_deferred().unwrap();
+    assert_eq!(stored(&writer).applied, state.applied);
+    assert_eq!(stored(&writer).config.consumers.len(), 2_099);
+    assert!(writer.backlog.lock().is_none());
+}
+
+#[test]
+fn an_installed_snapshot_ends_the_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let (writer, _) = start(dir.path());
+    change(&writer, &mut State::default(), consumers(2_100)).unwrap();
+    writer.replace(&State::default()).unwrap();
+    writer.write_deferred().unwrap();
+    assert!(stored(&writer).config.consumers.is_empty());
 }
 
 #[test]

@@ -340,6 +340,59 @@ async fn the_base_of_a_controller_conflicts_with_any_change_except_one_that_over
 }
 
 #[tokio::test]
+async fn only_the_deletion_of_keys_that_an_edit_does_not_name_spares_its_second_check() {
+    let digest = "0".repeat(64);
+    let key = format!(r#"{{"consumer":"c","digest":"{digest}","hint":"","issued_at_s":1}}"#);
+    let objects = [
+        put(Kind::Consumer, "c", "{}"),
+        put(Kind::Key, "k", &key),
+        upstream("a"),
+    ];
+    let expecting_key = Edit {
+        expect: vec![Expect {
+            kind: Kind::Key,
+            name: name("k"),
+            changed: Some(Revision(1)),
+        }],
+        ..edit(upstream("b"))
+    };
+    let delete_key = || Job::from(delete(Kind::Key, "k"));
+    let delete_consumer = Job::from(delete(Kind::Consumer, "c"));
+    let delete_token = Job::from(ClusterChange::DeleteAdminToken { id: "t".into() });
+
+    for (overtaken, revocation, is_spared) in [
+        (edit(upstream("b")), delete_key(), true),
+        (edit(put(Kind::Key, "k", &key)), delete_key(), false),
+        (expecting_key, delete_key(), false),
+        (edit(upstream("b")), delete_consumer, false),
+        (edit(upstream("b")), delete_token, false),
+    ] {
+        let mut leader = Leader::new(&objects);
+        let token = AdminToken {
+            digest: String::new(),
+            role: Role::Viewer,
+            upstream: None,
+            team: None,
+            label: String::new(),
+            expires_at_ms: None,
+        };
+        leader.cluster().admin_tokens.insert("t".into(), token);
+
+        let mut batch = leader.check(vec![overtaken.into()]);
+        leader.commit(vec![revocation]);
+        assert_eq!(batch.relink(&leader.state), is_spared);
+        if is_spared {
+            let entry = Entry {
+                log_id: log_id(1, 2),
+                payload: EntryPayload::Normal(batch.admitted.remove(0).1),
+            };
+            let response = leader.state.apply(&entry, &mut Vec::new());
+            assert_eq!(response, Response::Change(Outcome::Applied(batch.revision)));
+        }
+    }
+}
+
+#[tokio::test]
 async fn each_expected_object_must_be_at_its_revision() {
     let expect = |object: &str, changed: Option<u64>| Expect {
         kind: Kind::Upstream,
