@@ -161,9 +161,12 @@ impl Config {
     }
 
     /// Returns the names that decide whose object an operation changes. For an API key, these are
-    /// its old and its new consumer.
+    /// its old and its new consumer. The record of an import is shared by all owners.
     pub(crate) fn deciding_names(&self, op: &Op) -> Vec<Name> {
         let (kind, name) = op.target();
+        if kind == Kind::KeyImport {
+            return Vec::new();
+        }
         if kind != Kind::Key {
             return vec![name.clone()];
         }

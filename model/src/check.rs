@@ -301,6 +301,7 @@ fn check_object(
         }
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
         Kind::Secret | Kind::Revocation | Kind::Site | Kind::AddressList | Kind::Sso => {}
+        Kind::KeyImport => {}
     }
     Some(())
 }

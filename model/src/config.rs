@@ -18,8 +18,8 @@ use serde_json::Value;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::{Difference, StoredObject};
 use crate::{
-    AddressList, Certificate, Consumer, Entry, FloatingIp, Group, Key, Kind, Leases, Name,
-    NamedSecret, Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation,
+    AddressList, Certificate, Consumer, Entry, FloatingIp, Group, Key, KeyImport, Kind, Leases,
+    Name, NamedSecret, Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation,
     RotatingKey, Route, Sink, Site, Sso, Switches, TcpRoute, Team, Upstream,
     files::Contents,
     host_matches::{self, HostMatchIndex},
@@ -48,7 +48,7 @@ pub struct Secrets {
     pub pepper_number: u32,
     /// Earlier peppers that API keys may still use, the newest first.
     pub old_peppers: Vec<[u8; 32]>,
-    /// The keys of quotas and rate limits are hashed with a secret that is derived from this
+    /// The keys of quotas and rate limits, and the fingerprints of imports, are hashed with this
     /// pepper. It may be a stolen one, so it must never verify a credential.
     pub rate_pepper: [u8; 32],
     /// TLS session tickets are encrypted under keys derived from this secret.
@@ -95,6 +95,8 @@ pub struct Config {
     pub routes: Objects<Route>,
     /// API keys of consumers.
     pub keys: Keys,
+    /// The API keys that were imported, including revoked ones.
+    pub key_imports: Objects<KeyImport>,
     /// TLS certificates of the gateway.
     pub certificates: Objects<Certificate>,
     /// Routes for TCP connections that are forwarded without TLS termination.
@@ -169,6 +171,7 @@ macro_rules! with_objects {
             Kind::Consumer => { let $map = $($config)+.consumers; $use }
             Kind::Route => { let $map = $($config)+.routes; $use }
             Kind::Key => $keys,
+            Kind::KeyImport => { let $map = $($config)+.key_imports; $use }
             Kind::Certificate => { let $map = $($config)+.certificates; $use }
             Kind::TcpRoute => { let $map = $($config)+.tcp_routes; $use }
             Kind::Secret => { let $map = $($config)+.secrets; $use }

@@ -108,6 +108,8 @@ pub enum Kind {
     Site,
     /// [`AddressList`](crate::AddressList).
     AddressList,
+    /// [`KeyImport`](crate::KeyImport).
+    KeyImport,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -134,6 +136,7 @@ macro_rules! with_type {
             Kind::Sso => $use!(Sso),
             Kind::Registry => $use!(Registry),
             Kind::Team => $use!(Team),
+            Kind::KeyImport => $use!(KeyImport),
         }
     };
 }
@@ -176,6 +179,7 @@ impl Kind {
             Self::Team => "teams",
             Self::Site => "sites",
             Self::AddressList => "address_lists",
+            Self::KeyImport => "key_imports",
         }
     }
 
@@ -194,6 +198,7 @@ impl Kind {
     pub fn hidden_fields(self) -> &'static [&'static str] {
         match self {
             Self::Key => &["digest"],
+            Self::KeyImport => &["fingerprints"],
             Self::Certificate => &["key", "acme_account"],
             Self::Secret | Self::RotatingKey => &["value"],
             // Not secret, but large.
@@ -205,7 +210,14 @@ impl Kind {
     /// True if only the gateway itself writes objects of this kind, because it chooses their names
     /// or their content.
     pub fn is_generated(self) -> bool {
-        matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_texts()
+        matches!(self, Self::Revocation | Self::RotatingKey)
+            || self.is_about_api_keys()
+            || self.has_texts()
+    }
+
+    /// True for API keys, and for the records of their imports.
+    pub fn is_about_api_keys(self) -> bool {
+        matches!(self, Self::Key | Self::KeyImport)
     }
 
     /// True if objects of this kind name [files](crate::files).

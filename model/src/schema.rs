@@ -124,6 +124,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Consumer => "Clients that have API keys, by name.",
         Kind::Route => "Which requests the gateway accepts, and where they go, by name.",
         Kind::Key => "API keys of consumers, by id.",
+        Kind::KeyImport => "Records of the API keys that were imported, by number.",
         Kind::Certificate => "Certificates for TLS connections from clients, by name.",
         Kind::TcpRoute => "Connections that are forwarded without reading HTTP, by name.",
         Kind::Secret => "Secrets that policies and upstreams refer to, by name.",

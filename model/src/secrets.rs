@@ -170,6 +170,7 @@ impl Inventory {
                 }
                 // There is no wildcard, so that the compiler reminds us to consider a new kind.
                 Kind::Revocation
+                | Kind::KeyImport
                 | Kind::Schema
                 | Kind::RuleSet
                 | Kind::Site

@@ -120,6 +120,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Team => 19,
         Kind::Site => 20,
         Kind::AddressList => 21,
+        Kind::KeyImport => 22,
     }
 }
 

@@ -21,7 +21,8 @@ crate::operations! {
 pub struct ImportRequest {
     /// The rows. Several rows may give one consumer several keys.
     pub rows: Vec<ImportRow>,
-    /// Create no consumers: each `consumer` is the name of an existing one.
+    /// Create no consumers: each `consumer` is the name of an existing one. Below feature level 4,
+    /// such an import is not remembered.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keys_only: bool,
     /// Also import the keys that were revoked after an earlier import. Such an import is not
@@ -47,7 +48,7 @@ pub struct ImportRow {
     /// The labels of a new consumer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<Name, String>,
-    /// An API key of the consumer.
+    /// An API key of the consumer. The token of a team can't import keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// A label that helps people to tell keys apart.

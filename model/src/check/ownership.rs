@@ -11,15 +11,27 @@ use crate::{
 pub(super) const TEAM_OBJECTS_MAX: usize = 5_000;
 /// The maximum size of their JSON, without schemas and rule sets.
 const TEAM_BYTES_MAX: usize = 2 << 20;
+/// The maximum number of operations in a change. Nodes decode no log entry with more than a million
+/// fields, and an operation has four.
+const OPS_MAX: usize = 240_000;
+/// The maximum size of a change, a little below that of a message between nodes.
+const BYTES_MAX: usize = 70 << 20;
+/// The size of an operation in a log entry, besides its name and its document.
+const OP_BYTES: usize = 32;
 
 /// Returns the violations of these rules:
 ///
 /// - A team or controller changes only its own objects. The platform may also change a team's.
 /// - A change has one owner.
 /// - No object gets another owner, as it would if a team with its prefix were created or deleted.
+/// - A change fits into one log entry.
 /// - The change of a team is small, because no revocation overtakes it while it is stored.
 pub fn ownership(config: &Config, ops: &[Op], author: Owner<'_>) -> Vec<Violation> {
-    let owner = match ops.iter().find(|op| op.kind() != Kind::Key) {
+    if let Some(violation) = check_size(ops) {
+        return vec![violation];
+    }
+
+    let owner = match ops.iter().find(|op| !op.kind().is_about_api_keys()) {
         Some(first) if author == Owner::Platform => {
             let team = config.owner(first.name().as_str()).team();
             team.map_or(author, Owner::Team)
@@ -64,11 +76,34 @@ pub fn ownership(config: &Config, ops: &[Op], author: Owner<'_>) -> Vec<Violatio
     violations.list
 }
 
+/// Returns the violation of a change that does not fit into one log entry.
+fn check_size(ops: &[Op]) -> Option<Violation> {
+    let mut bytes = 0;
+    for op in ops {
+        bytes += OP_BYTES + op.name().as_str().len();
+        if let Op::Put { doc, .. } = op {
+            bytes += doc.len();
+        }
+    }
+    if ops.len() <= OPS_MAX && bytes <= BYTES_MAX {
+        return None;
+    }
+
+    let message = format!(
+        "a change may have {OPS_MAX} objects with {} MiB, and this one has {} with {} MiB: make it \
+         in several parts",
+        BYTES_MAX >> 20,
+        ops.len(),
+        bytes >> 20
+    );
+    Some(Violation::new("", message))
+}
+
 /// Returns the first operation with which a change is too large for a team.
 fn find_excess(ops: &[Op]) -> Option<&Op> {
     let mut objects = 0;
     let mut bytes = 0;
-    for op in ops.iter().filter(|op| op.kind() != Kind::Key) {
+    for op in ops.iter().filter(|op| !op.kind().is_about_api_keys()) {
         match op {
             Op::Put { kind, doc, .. } if !kind.has_texts() => bytes += doc.len(),
             Op::Put { .. } | Op::Delete { .. } => {}
@@ -152,4 +187,23 @@ fn find_with_prefix(config: &Config, ops: &[Op], team: &Name) -> Option<String> 
         .map(Op::target)
         .find(|(_, name)| team_prefix(name.as_str()) == Some(team.as_str()))
         .map(|(kind, name)| format!("{kind} {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_no_node_could_decode_is_refused() {
+        let fits = |count: usize, bytes: usize| {
+            let op = Op::Put {
+                kind: Kind::Key,
+                name: Name::min(),
+                doc: vec![b' '; bytes].into(),
+            };
+            ownership(&Config::default(), &vec![op; count], Owner::Platform).is_empty()
+        };
+        assert!(fits(OPS_MAX, 2) && !fits(OPS_MAX + 1, 2));
+        assert!(fits(69, 1 << 20) && !fits(70, 1 << 20));
+    }
 }

@@ -219,6 +219,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         Kind::Site => &[Kind::Route, Kind::Site],
         Kind::Route
         | Kind::Key
+        | Kind::KeyImport
         | Kind::TcpRoute
         | Kind::Revocation
         | Kind::RotatingKey
@@ -255,6 +256,7 @@ fn for_each_reference(
         Kind::Registry => scan(&config.registries, name, registry_references, visit),
         Kind::Site => scan(&config.sites, name, site_references, visit),
         Kind::Secret
+        | Kind::KeyImport
         | Kind::Revocation
         | Kind::RotatingKey
         | Kind::Schema

@@ -21,6 +21,7 @@ mod files;
 mod guard;
 mod health;
 mod history;
+mod import;
 mod keys;
 mod leases;
 mod limits;
@@ -85,6 +86,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         files::endpoints,
         health::endpoints,
         history::endpoints,
+        import::endpoints,
         keys::endpoints,
         leases::endpoints,
         limits::endpoints,

@@ -9,7 +9,7 @@
 //! traffic. Differences must be applied exactly once, despite lost responses and new leaders.
 //!
 //! Keys are hashed with a secret from the pepper. The first `rotate-secrets` pins the old pepper as
-//! `Cluster::rate_pepper`, which has no other use, so counts survive rotations.
+//! `Cluster::rate_pepper`, which verifies no credential, so counts survive rotations.
 
 pub(crate) mod backlog;
 mod erasure;

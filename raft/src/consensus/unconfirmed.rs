@@ -58,7 +58,7 @@ pub(crate) fn check_edit(
     let before = LazyCell::new(before);
     let now = now();
     let is_allowed = |op: &Op| {
-        let puts_key = matches!(op, Op::Put { kind, .. } if *kind == Kind::Key);
+        let puts_key = matches!(op, Op::Put { kind, .. } if kind.is_about_api_keys());
         let is_urgent = config.only_revokes_access(op, catalog, now)
             || config.is_sign_up(op)
             || config.is_plan_change(op)
@@ -146,7 +146,9 @@ fn survives_revert(
             // A later block hides that the open change has created the consumer.
             let may_be_deleted =
                 block::is_blocked(config, &consumer) && !before.consumers.contains_key(&consumer);
-            is_untouched(&consumer) && !may_be_deleted
+            // The edit may create the consumer too.
+            let is_sign_up = !config.consumers.contains_key(&consumer);
+            is_sign_up || (is_untouched(&consumer) && !may_be_deleted)
         }
         // An open change contains only objects that have a history.
         _ => !config.keeps_history_of(op),
@@ -545,6 +547,12 @@ mod tests {
             disable("new"),
             issue("old"),
             certificate("new")
+        ]));
+
+        assert!(is_possible(vec![
+            put(Kind::Consumer, "imported", &json!({})),
+            issue("imported"),
+            empty(Kind::KeyImport)
         ]));
 
         let disable_by_document = Op::Put {

@@ -9,6 +9,7 @@ mod extreme_values;
 mod files;
 mod gate;
 mod gitops;
+mod imports;
 mod plans;
 mod rollouts;
 mod switches;

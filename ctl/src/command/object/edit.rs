@@ -53,7 +53,7 @@ impl Edit {
 fn parse_kind(text: &str) -> Result<Kind, String> {
     let kinds = Kind::ALL
         .into_iter()
-        .filter(|kind| *kind != Kind::Key && !kind.has_files());
+        .filter(|kind| !kind.is_about_api_keys() && !kind.has_files());
     let name = text.replace('-', "_");
     kinds
         .clone()

@@ -20,7 +20,7 @@ use model::{
     api::{IssueKey, KeyRotation, NewKey, Object, RotateKey, WriteResult},
     config::{Secrets, StoredObject},
     document,
-    key::{self, KeyOrigin, import::ImportError},
+    key::{self, KeyOrigin, StoredKey, import::ImportError},
 };
 use raft::Expect;
 
@@ -40,7 +40,7 @@ const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 const HINTED_BYTES_MIN: usize = 16;
 /// The length of the hint.
 const HINT_BYTES: usize = 4;
-const LABEL_BYTES_MAX: usize = 256;
+pub(super) const LABEL_BYTES_MAX: usize = 256;
 /// The first character of the public id of a key.
 const ID_PREFIX: char = 'k';
 /// The maximum number of ids that a query for the last use of keys lists.
@@ -112,7 +112,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
             KeyOrigin::Created
         });
     }
-    let id = tokens::object_id(ID_PREFIX);
+    let id = new_id();
     let ops = vec![put_op(&id, &key)];
     let written = write::change(&node, &call, ops, Vec::new(), None).await?;
 
@@ -208,7 +208,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
 
     let old_expires_at_s = old_key.end_after(replacement.issued_at_s + overlap_s);
 
-    let id = tokens::object_id(ID_PREFIX);
+    let id = new_id();
     if stores_origins(&node) {
         replacement.origin = Some(KeyOrigin::Rotated);
         replacement.replaces = Some(old_id.clone());
@@ -289,7 +289,7 @@ fn issued_ttl_s(
 }
 
 /// Returns the stored form of a credential.
-fn new_key(
+pub(super) fn new_key(
     secrets: &Secrets,
     credential: &str,
     consumer: Name,
@@ -317,7 +317,12 @@ fn new_key(
     }
 }
 
-fn put_op(id: &Name, key: &model::Key) -> Op {
+/// Returns a random id for a key.
+pub(super) fn new_id() -> Name {
+    tokens::object_id(ID_PREFIX)
+}
+
+pub(super) fn put_op(id: &Name, key: &model::Key) -> Op {
     Op::Put {
         kind: Kind::Key,
         name: id.clone(),
@@ -345,6 +350,18 @@ fn check_import(credential: &str, is_verbatim: bool) -> Result<(), ApiError> {
     })
 }
 
+/// Returns the key with this credential.
+pub(super) fn find_stored<'c>(
+    config: &'c Config,
+    secrets: &Secrets,
+    credential: &str,
+) -> Option<&'c StoredKey> {
+    // A stored digest may have been computed with a pepper that has since been rotated.
+    let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
+    let mut digests = peppers.map(|pepper| tokens::key_digest(pepper, credential));
+    digests.find_map(|digest| config.keys.by_digest(&digest))
+}
+
 /// Returns the id of the key if this consumer has it already.
 ///
 /// # Errors
@@ -355,10 +372,7 @@ fn find_imported(
     credential: &str,
     consumer: &Name,
 ) -> Result<Option<Name>, ApiError> {
-    // A stored digest may have been computed with a pepper that has since been rotated.
-    let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
-    let mut digests = peppers.map(|pepper| tokens::key_digest(pepper, credential));
-    match digests.find_map(|digest| config.keys.by_digest(&digest)) {
+    match find_stored(config, secrets, credential) {
         Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
         Some(key) => Err(ApiError::from_code(
             model::Code::Conflict,
@@ -373,7 +387,11 @@ fn find_imported(
 }
 
 /// Returns a warning if no route has a policy of the consumer's owner that accepts API keys.
-fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> Vec<String> {
+pub(super) fn unused_key_warnings(
+    catalog: &Catalog,
+    config: &Config,
+    consumer: &Name,
+) -> Vec<String> {
     let owner = config.owner(consumer.as_str());
     let mut key_policies = BTreeSet::new();
     for (name, entry) in &config.policies {

@@ -137,6 +137,20 @@ impl ApiError {
         self.status == StatusCode::PRECONDITION_FAILED
     }
 
+    /// True if a concurrent change has broken a condition of the write, which can be planned again.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_conflict() || self.status == StatusCode::PRECONDITION_FAILED
+    }
+
+    /// Replaces the violations. The detail stays.
+    pub(crate) fn map_violations(
+        mut self,
+        change: impl FnOnce(Vec<Violation>) -> Vec<Violation>,
+    ) -> Self {
+        self.violations = change(self.violations);
+        self
+    }
+
     pub(crate) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", detail)
     }

@@ -53,7 +53,7 @@ struct ActiveRoute {
 pub(super) fn revisions<'e>(
     events: impl Iterator<Item = &'e Event>,
 ) -> impl Iterator<Item = (u64, Revision)> {
-    let customer_kinds = [Kind::Consumer, Kind::Key].map(Kind::singular);
+    let customer_kinds = [Kind::Consumer, Kind::Key, Kind::KeyImport].map(Kind::singular);
     let mut counts = BTreeMap::new();
     events.filter_map(move |event| {
         let revision = event.revision?;

@@ -1,7 +1,7 @@
 //! The history as one owner sees it. The changes of other owners neither conflict with its base
 //! revision, nor make that revision too old.
 
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet};
 
 use model::{Config, Kind, Name, Op, Owner, Revision, owner::team_prefix, team::TEAMS_MAX};
 
@@ -22,12 +22,17 @@ pub struct BaseCondition<'a> {
 }
 
 impl BaseCondition<'_> {
-    /// True if a later change of this object breaks the condition.
-    pub(crate) fn covers(&self, config: &Config, kind: Kind, name: &Name) -> bool {
-        if !kind.is_in_documents() || config.owner(name.as_str()) != self.owner {
-            return false;
-        }
-        !self.keep.contains(&kind) || self.ops.iter().any(|op| op.target() == (kind, name))
+    /// True if a later change of one of these objects breaks the condition.
+    pub(crate) fn covers_any<'n>(
+        &self,
+        config: &Config,
+        mut objects: impl Iterator<Item = (Kind, &'n Name)>,
+    ) -> bool {
+        let written = LazyCell::new(|| self.ops.iter().map(Op::target).collect::<BTreeSet<_>>());
+        objects.any(|(kind, name)| {
+            let is_own = kind.is_in_documents() && config.owner(name.as_str()) == self.owner;
+            is_own && (!self.keep.contains(&kind) || written.contains(&(kind, name)))
+        })
     }
 }
 
@@ -78,8 +83,9 @@ impl Past {
             return false;
         }
 
-        let mut later_changes = self.history.old.range(first_key(condition.base.next())..);
-        !later_changes.any(|((_, kind, name), _)| condition.covers(&self.config, *kind, name))
+        let later_changes = self.history.old.range(first_key(condition.base.next())..);
+        let objects = later_changes.map(|((_, kind, name), _)| (*kind, name));
+        !condition.covers_any(&self.config, objects)
     }
 }
 

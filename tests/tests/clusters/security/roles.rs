@@ -183,6 +183,12 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         ),
         (
             "POST",
+            "/v1/import",
+            json!({"rows": [{"line": 1, "consumer": "C-1"}], "dry_run": true}),
+            [401, 401, 403, 200, 200],
+        ),
+        (
+            "POST",
             "/v1/usage/reset",
             json!({"consumer": "nobody"}),
             [401, 401, 403, 404, 404],

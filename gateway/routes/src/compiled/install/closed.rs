@@ -162,6 +162,7 @@ fn can_be_left_out(kind: Kind) -> bool {
         Kind::Upstream
         | Kind::Policy
         | Kind::Key
+        | Kind::KeyImport
         | Kind::Secret
         | Kind::Schema
         | Kind::RuleSet

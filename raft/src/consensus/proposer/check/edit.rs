@@ -291,11 +291,8 @@ impl ProjectedState<'_> {
             ops: &edit.ops,
             keep: &edit.keep,
         };
-        let conflicts_in_batch = self
-            .changed
-            .iter()
-            .any(|(kind, name)| condition.covers(&self.config, *kind, name));
-        !conflicts_in_batch && self.past.fulfills(&condition)
+        let changed_in_batch = self.changed.iter().map(|(kind, name)| (*kind, name));
+        !condition.covers_any(&self.config, changed_in_batch) && self.past.fulfills(&condition)
     }
 
     /// Checks that the config and its objects are at the expected revisions.

@@ -96,6 +96,7 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             );
             all.extend(FOREIGN.map(|name| post(json!({"consumer": name})).expecting(404)));
         }
+        ("POST", "/v1/import") => all = imports(site),
         ("POST", "/v1/keys/{id}/rotate") => {
             let rotate = |id: &str| Request::with_body(&fill(path, id), json!({"overlap": "1h"}));
             all.push(rotate(&site.pay.key_id));
@@ -163,7 +164,8 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
         ("GET", "/v1/traffic/series") => all = filters(path, &["route", "consumer", "upstream"]),
         ("GET", "/v1/traffic/admitted") => all = filters(path, &["consumer"]),
         ("GET", "/v1/health/targets") => all = filters(path, &["upstream", "target"]),
-        ("GET", "/v1/usage" | "/v1/limits") => all = filters(path, &["policy", "consumer"]),
+        ("GET", "/v1/limits") => all = filters(path, &["policy", "consumer"]),
+        ("GET", "/v1/usage") => all = filters(path, &["policy", "consumer", "consumers"]),
         ("GET", "/v1/policy-stats" | "/v1/waf/exceptions") => {
             all = filters(path, &["policy"]);
             all.push(at("policy=pay.shield").expecting(200));
@@ -347,6 +349,28 @@ fn documents(site: &Site) -> Vec<Request> {
     // Return the requests for `/pay/inner` to the platform.
     let harmless = document(json!({"routes": {"pay.probe": fixed_route("/pay/probe", 200)}}));
     all.push(post(json!({"document": harmless})).expecting(200));
+    all
+}
+
+fn imports(site: &Site) -> Vec<Request> {
+    let import = |mut row: Value, keys_only: bool| {
+        row["line"] = json!(1);
+        Request::with_body("/v1/import", json!({"rows": [row], "keys_only": keys_only}))
+    };
+
+    let mut all = vec![import(json!({"consumer": "pay.Imported"}), false).expecting(200)];
+    for key in [site.hush.key.as_str(), "9f0c2b7e0f5d4a578a6e"] {
+        all.push(import(json!({"consumer": "pay.cards", "key": key}), true).expecting(403));
+    }
+    for name in FOREIGN {
+        all.push(import(json!({"consumer": name}), false).expecting(422));
+        all.push(import(json!({"consumer": name}), true).expecting(422));
+        all.push(import(json!({"consumer": "pay.b", "groups": [name]}), false).expecting(422));
+    }
+
+    let row = |line: usize| json!({"line": line, "consumer": format!("pay.c{line}")});
+    let rows: Vec<Value> = (0..=5_000).map(row).collect();
+    all.push(Request::with_body("/v1/import", json!({"rows": rows})).expecting(422));
     all
 }
 
