@@ -137,6 +137,10 @@ pub struct CredentialUse {
     pub issues_tokens: bool,
     /// The keys that the cluster must create and rotate for the policy.
     pub rotating_keys: Option<KeyAlgorithm>,
+    /// True if clients can replace their API keys.
+    pub rotates_api_keys: bool,
+    /// True for a limit that gives each API key its own count.
+    pub counts_by_api_key: bool,
 }
 
 /// A catalog for tests. Each type except `unknown` reads the fields `policies`, `upstream`,

@@ -2,6 +2,7 @@
 
 pub(crate) mod crashes;
 mod gate;
+mod key_rotation;
 pub(crate) mod logins;
 mod policy_cluster;
 pub(crate) mod queries;

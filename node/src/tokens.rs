@@ -8,8 +8,10 @@ use std::collections::BTreeSet;
 use aws_lc_rs::{constant_time, digest, hmac, rand};
 use base::{clock::Timestamp, hex};
 use model::{
-    Name,
+    Kind, Name, Op,
     cluster::{AdminToken, Cluster, GossipKey, JoinToken, Role, Secret},
+    config::Secrets,
+    document,
 };
 
 const ADMIN_PREFIX: &str = "gwa1";
@@ -20,6 +22,10 @@ const TOKEN_BYTES_MAX: usize = 512;
 const ID_BYTES: usize = 5;
 /// Random bytes of a secret: 160 bits.
 const SECRET_BYTES: usize = 20;
+/// Minimum key length for storing the last characters as a hint, which helps to tell keys apart.
+const HINTED_BYTES_MIN: usize = 16;
+/// The length of the hint.
+const HINT_BYTES: usize = 4;
 
 /// The reason why a string is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -243,6 +249,44 @@ pub(crate) fn key_digest(pepper: &[u8; 32], credential: &str) -> [u8; 32] {
         .as_ref()
         .try_into()
         .expect("a digest of SHA-256 has 32 bytes")
+}
+
+/// Returns the stored form of a credential.
+pub(crate) fn new_key(
+    secrets: &Secrets,
+    credential: &str,
+    consumer: Name,
+    label: String,
+    ttl_s: Option<u64>,
+) -> model::Key {
+    // Credentials are ASCII, so the slice begins at a character boundary.
+    let hint = if credential.len() >= HINTED_BYTES_MIN {
+        &credential[credential.len() - HINT_BYTES..]
+    } else {
+        ""
+    };
+    let issued_at_s = Timestamp::now().as_secs();
+    model::Key {
+        consumer,
+        digest: key_digest(&secrets.pepper, credential),
+        pepper: secrets.pepper_number,
+        hint: hint.into(),
+        label: label.into(),
+        issued_at_s,
+        expires_at_s: ttl_s.map(|ttl_s| issued_at_s + ttl_s),
+        origin: None,
+        replaces: None,
+        replaced_by: None,
+    }
+}
+
+/// Returns the operation that stores an API key.
+pub(crate) fn put_op(id: &Name, key: &model::Key) -> Op {
+    Op::Put {
+        kind: Kind::Key,
+        name: id.clone(),
+        doc: document::canonical(&serde_json::json!(key)),
+    }
 }
 
 /// A new gossip key with this id.

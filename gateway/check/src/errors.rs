@@ -11,6 +11,7 @@ mod passed_canary;
 mod pem;
 mod private_ranges;
 mod public_issuers;
+mod rotated_keys;
 mod shared_keys;
 mod sinks;
 mod takeovers;
@@ -135,6 +136,7 @@ fn find_violations(
             Kind::Sink | Kind::Secret => must_check_sinks = true,
             Kind::Consumer
             | Kind::Key
+            | Kind::KeyImport
             | Kind::Registry
             | Kind::Revocation
             | Kind::RotatingKey
@@ -168,6 +170,7 @@ fn find_violations(
     if input != Input::Restored {
         shared_keys::check(catalog, config, after, &change.ops, &mut violations);
         public_issuers::check(config, &affected, &mut violations);
+        rotated_keys::check(catalog, after, &change.ops, &mut violations);
     }
     if violations.is_empty() && input == Input::New {
         closed_policies::check(config, &affected, &change.ops, &mut violations);

@@ -92,6 +92,10 @@ pub struct Registration {
     pub reads_received_request: bool,
     /// See [`PolicyType::PATHS`].
     pub paths: &'static [&'static str],
+    /// See [`PolicyType::HAS_ROUTE_ENDPOINTS`].
+    pub has_route_endpoints: bool,
+    /// See [`PolicyType::RUNS_FOR_ENDPOINTS`].
+    pub runs_for_endpoints: bool,
     /// See [`PolicyType::PRIVATE_COOKIES`].
     pub private_cookies: &'static [&'static str],
     /// See [`PolicyType::EXPLAIN`].
@@ -133,6 +137,8 @@ impl Registration {
             one_per_route: T::ONE_PER_ROUTE,
             reads_received_request: T::READS_RECEIVED_REQUEST,
             paths: T::PATHS,
+            has_route_endpoints: T::HAS_ROUTE_ENDPOINTS,
+            runs_for_endpoints: T::RUNS_FOR_ENDPOINTS,
             private_cookies: T::PRIVATE_COOKIES,
             explain: T::EXPLAIN,
             routes: |name, policy, config| match parse_spec::<T>(name, policy) {

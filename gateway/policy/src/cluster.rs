@@ -3,6 +3,7 @@
 //! These calls run on the threads of the control plane. A request must reach them through a bounded
 //! channel, and must wait with a timeout.
 
+pub mod key_rotation;
 pub mod queries;
 pub mod sso;
 
@@ -15,6 +16,7 @@ use model::{
 };
 
 use self::{
+    key_rotation::{RotatedKey, RotationError, RotationRequest},
     queries::{Answers, BoxError, PeerQuery, Responders},
     sso::SingleSignOn,
 };
@@ -77,6 +79,16 @@ pub trait Cluster: Send + Sync {
         ops: Vec<Op>,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ChangeError>>;
+
+    /// Rotates an API key for its holder, and waits until this node accepts the new key. A node
+    /// must make one such call at a time, or it could exceed the limits of rotations.
+    ///
+    /// # Errors
+    /// The newest config or a limit does not allow the rotation, or it can't be committed.
+    fn rotate_key(
+        &self,
+        request: RotationRequest,
+    ) -> BoxFuture<'_, Result<RotatedKey, RotationError>>;
 
     /// Waits until all members serve this revision, or until the timeout.
     fn await_installed(&self, revision: Revision, timeout: Duration) -> BoxFuture<'_, ()>;

@@ -128,7 +128,7 @@ pub use self::{
             parse_part,
         },
         review::Review,
-        route::PolicyRoute,
+        route::{PolicyRoute, split_endpoint_path},
         spec::parse_spec,
         start_context::{InstalledPolicies, StartContext},
     },

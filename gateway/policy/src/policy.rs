@@ -8,7 +8,9 @@ use gateway_core::message::{
 use http::Method;
 use model::Name;
 
-use crate::{Declaration, Exchange, Verdict, authenticator::Authenticator};
+use crate::{
+    Declaration, Exchange, Verdict, authenticator::Authenticator, remaining_chain::QuotaStatus,
+};
 
 /// A policy of the config. It handles one kind of traffic behavior, such as a rate limit. The chain
 /// counts its decisions, and applies `shadow` to them.
@@ -54,6 +56,12 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// schema.
     fn find_mismatch(&self, _method: &Method, _path: &str) -> Option<Mismatch> {
         None
+    }
+
+    /// Returns the caller's usage of this policy's quotas on `route`, and counts nothing. The
+    /// caller gets the result, so it must leave out counts that other consumers share.
+    fn quotas(&self, _exchange: &Exchange<'_>, _route: &Name) -> Vec<QuotaStatus> {
+        Vec::new()
     }
 
     /// Returns the outage of the identity provider that the policy needs, for `gwctl doctor`. It is

@@ -1,6 +1,7 @@
 //! A config compiled for the data plane. It shares all unchanged parts with the previous one.
 
 pub mod compose;
+mod endpoints;
 pub mod explain;
 pub mod install;
 mod known_keys;
@@ -60,6 +61,7 @@ use upstream::{
 };
 
 use self::{
+    endpoints::EndpointRoutes,
     known_keys::{Digest, KnownKeys},
     protected_headers::ProtectedHeaders,
     revocations::Revocations,
@@ -115,6 +117,8 @@ pub struct CompiledConfig {
     raw_routes: usize,
     /// The routes that the gateway adds itself for policies.
     own_routes: OwnRoutes,
+    /// The config's routes that name a policy with endpoints.
+    endpoint_routes: EndpointRoutes,
     /// The prefixes of the private cookies of all policies.
     pub private_cookies: Vec<&'static str>,
     /// The protected headers that every client may send.
@@ -157,6 +161,9 @@ pub struct Matched<'p> {
     pub exempt: RequirementSet,
     /// True if the route serves the request as another spelling of its own paths.
     pub is_respelled: bool,
+    /// True if the request is for an endpoint of one of the route's policies. Its path then need
+    /// not fit the match, and it must not reach the route's action.
+    pub is_for_endpoint: bool,
 }
 
 impl<'p> Matched<'p> {
@@ -167,6 +174,7 @@ impl<'p> Matched<'p> {
             index,
             exempt: 0,
             is_respelled: false,
+            is_for_endpoint: false,
         }
     }
 
@@ -217,6 +225,7 @@ impl CompiledConfig {
             closed: OrdMap::new(),
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),
+            endpoint_routes: EndpointRoutes::default(),
             private_cookies: Vec::new(),
             protected_headers: ProtectedHeaders::default(),
             revocations: Revocations::new(hasher.clone()),

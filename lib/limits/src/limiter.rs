@@ -261,6 +261,22 @@ impl Limiter {
         })
     }
 
+    /// Returns the known usage of a request's key, including the stored usage. Counts nothing, and
+    /// adds no key to the table.
+    pub fn used(&self, request: Request, now: Timestamp) -> u64 {
+        let context = self.context(now);
+        let read = |counter: &mut Counter| {
+            counter.refresh(request.key, request.rule, context);
+            counter.used()
+        };
+
+        let mut shard = self.table.lock(request.key);
+        match shard.counters.get_mut(&request.key) {
+            Some(counter) => read(counter),
+            None => read(&mut self.load_counter(request.key, request.rule)),
+        }
+    }
+
     /// Replaces the cost of an admitted request by its final cost, even if that exceeds the limit.
     /// An additional cost counts from `now`. A request from before a reset gets no refund.
     pub fn settle(&self, receipt: Receipt, cost: u32, now: Timestamp) {

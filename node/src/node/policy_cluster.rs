@@ -8,11 +8,15 @@ use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
     api::{ExplainRequest, Explanation},
 };
-use policy::cluster::{ChangeError, Cluster, Members, NodeStopping, queries::BoxError};
+use policy::cluster::{
+    ChangeError, Cluster, Members, NodeStopping,
+    key_rotation::{RotatedKey, RotationError, RotationRequest},
+    queries::BoxError,
+};
 use raft::Edit;
 
 use super::{
-    Node,
+    Node, key_rotation,
     wait::{self, Goal},
 };
 use crate::cluster::{handle::others, peer_service};
@@ -93,6 +97,13 @@ impl Cluster for Node {
                     detail: error.to_string(),
                 })
         })
+    }
+
+    fn rotate_key(
+        &self,
+        request: RotationRequest,
+    ) -> BoxFuture<'_, Result<RotatedKey, RotationError>> {
+        Box::pin(key_rotation::rotate(self, request))
     }
 
     fn await_installed(&self, revision: Revision, timeout: Duration) -> BoxFuture<'_, ()> {

@@ -13,6 +13,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+mod account;
 mod any_of;
 mod api_key;
 mod authorize;
@@ -40,7 +41,10 @@ mod token_issuer;
 
 use policy::Catalog;
 
-pub use self::provider::{Providers, logouts::Logout};
+pub use self::{
+    account::rotations::{Rotation, Rotations},
+    provider::{Providers, logouts::Logout},
+};
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
@@ -56,6 +60,7 @@ pub fn register(catalog: Catalog) -> Catalog {
         .with::<any_of::AnyOf>()
         .with::<forward_auth::ForwardAuthPolicy>()
         .with::<authorize::Authorize>()
+        .with::<account::Account>()
 }
 
 #[cfg(test)]

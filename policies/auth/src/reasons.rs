@@ -108,4 +108,20 @@ policy::declare_reasons! {
     /// Next: `gwctl request ID` shows the rule and its error. Test optional values with `has()`, or
     /// read them with `.?` and `orValue()`.
     RULE_FAILED "rule_failed" "denied" Client Access,
+    /// An `account` policy does not allow this call, or the caller has no consumer or API key.
+    /// Next: Check `allow` of the policy, and the credential of the client.
+    ACCOUNT_DENIED "account_denied" "denied" Client,
+    /// An `account` policy has no such path.
+    /// Next: Use `usage`, `keys` or `rotate`.
+    ACCOUNT_PATH "account_path" "not_found" Client,
+    /// The API key was rotated before.
+    /// Next: If the customer lacks the new key, see `gwctl key list`.
+    KEY_ROTATED "key_rotated" "conflict" Client,
+    /// The consumer or the cluster has had too many rotations.
+    /// Next: Wait for `Retry-After`, or use `gwctl key rotate`.
+    ROTATION_LIMITED "rotation_limited" "exhausted" Client,
+    /// The cluster can't store a rotation: it has no quorum, or its config is frozen.
+    /// Next: Check `gwctl cluster status`.
+    /// Teams: Ask the platform.
+    ROTATION_UNAVAILABLE "rotation_unavailable" "unavailable" Server,
 }

@@ -70,9 +70,9 @@ impl PolicyType for TokenIssuer {
             accepts_api_keys: true,
             lacks_allow: spec.allow.is_none(),
             issuer: Some(issuer(&spec.host, name)),
-            accepts_strangers: false,
             issues_tokens: true,
             rotating_keys: Some(spec.key_algorithm()),
+            ..CredentialUse::default()
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::{HeaderValue, header};
 use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Timeframe};
-use model::{Code, Name};
+use model::{Code, Name, policy::CredentialUse};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, ProblemType,
     Reason, Refusal, Review, Stage, Verdict, Violations,
@@ -145,6 +145,10 @@ impl PolicyType for Concurrency {
                 violations.require(None)
             }
         }
+    }
+
+    fn credentials(_: &Name, spec: &Spec) -> CredentialUse {
+        spec.by.as_ref().map_or_default(partition::credential_use)
     }
 
     fn review(spec: &Spec, review: &mut Review) {

@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::IpAddr, num::NonZeroU64, slice};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use expression::Program;
 use http::HeaderName;
-use model::Name;
+use model::{Name, policy::CredentialUse};
 use policy::{
     BodyUse, BuildContext, Declaration, Exchange, OneOrList, Review, Violations,
     caller::CallerFact,
@@ -132,6 +132,19 @@ pub(super) fn review(by: Option<&By>, review: &mut Review) {
             "is required: write consumer or address to give each client its own limit, or all for \
              one limit that all clients share",
         );
+    }
+}
+
+/// Declares whether a new API key gets a new count.
+pub(super) fn credential_use(by: &By) -> CredentialUse {
+    let counts_by_api_key = by.0.iter().any(|word| match word {
+        Word::Key => true,
+        Word::Expression(text) => text.contains("caller.key"),
+        _ => false,
+    });
+    CredentialUse {
+        counts_by_api_key,
+        ..CredentialUse::default()
     }
 }
 
@@ -308,6 +321,17 @@ impl Partition {
         by: &[Property],
         exchange: &Exchange<'_>,
     ) -> Result<Self, Ambiguous> {
+        Self::on_route(counts_name, group, by, exchange, exchange.route)
+    }
+
+    /// Like [`Self::new`], if the request had this route.
+    pub(super) fn on_route(
+        counts_name: &str,
+        group: Option<&Name>,
+        by: &[Property],
+        exchange: &Exchange<'_>,
+        route: &Name,
+    ) -> Result<Self, Ambiguous> {
         let secret = exchange.directory.rate_secret();
         // The data is collected first, because hashing once is faster than many small updates. Each
         // item starts with its type and length, so that different partitions never result in the
@@ -325,7 +349,10 @@ impl Partition {
         }
         let mut is_shared = true;
         for property in by {
-            let value = property.value(exchange)?;
+            let value = match property {
+                Property::Route => Value::Object("route", route),
+                _ => property.value(exchange)?,
+            };
             is_shared &= matches!(property, Property::Group | Property::Route)
                 || matches!(value, Value::Network(..));
             match value {

@@ -20,6 +20,7 @@ mod meter;
 mod per;
 mod reserving;
 mod spec;
+mod status;
 mod tokens;
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
@@ -27,7 +28,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use base::clock::Timestamp;
 use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage, Timeframe};
-use model::{Code, Config, Name, usage::period_key};
+use model::{Code, Config, Name, policy::CredentialUse, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, CountedFailures, Declaration, Exchange, Isolation, Policy,
     PolicyType, Purpose, Refusal, Review, Stage, StoredCounts,
@@ -136,6 +137,15 @@ impl Limit {
         }
     }
 
+    /// Returns what the limit counts.
+    fn unit(&self) -> &'static str {
+        if self.counts_tokens {
+            "tokens"
+        } else {
+            "requests"
+        }
+    }
+
     /// Returns the permitted number of requests or tokens.
     fn quota(&self) -> u32 {
         match &self.timeframe {
@@ -202,6 +212,10 @@ impl PolicyType for RateLimit {
         spec.refuses_in()
     }
 
+    fn credentials(_: &Name, spec: &Self::Spec) -> CredentialUse {
+        partition::credential_use(&spec.by)
+    }
+
     /// A ban limits no requests that succeed, and a limit of all requests bans nobody.
     fn is_weakened(old: &Self::Spec, new: &Self::Spec, _: [&Config; 2]) -> bool {
         old.counts_failures() != new.counts_failures()
@@ -217,6 +231,7 @@ impl PolicyType for QuotaType {
     const STAGE: Stage = Stage::Limit;
     const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] = RateLimit::OVERRIDABLE;
+    const RUNS_FOR_ENDPOINTS: bool = false;
     type Spec = Spec<Quota>;
 
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
@@ -229,6 +244,10 @@ impl PolicyType for QuotaType {
 
     fn refuses_in(spec: &Self::Spec) -> Option<Isolation> {
         spec.refuses_in()
+    }
+
+    fn credentials(_: &Name, spec: &Self::Spec) -> CredentialUse {
+        partition::credential_use(&spec.by)
     }
 }
 
@@ -271,12 +290,7 @@ impl RateLimit {
             let LimitTimeframe::Calendar(calendar) = &limit.timeframe else {
                 return None;
             };
-            let unit = if limit.counts_tokens {
-                "tokens"
-            } else {
-                "requests"
-            };
-            Some(format!("{unit} per {}", calendar.describe()))
+            Some(format!("{} per {}", limit.unit(), calendar.describe()))
         };
         Some(StoredCounts {
             limits: self.limits.iter().map(describe).collect::<Option<_>>()?,

@@ -59,7 +59,7 @@ mod tests {
             "cors request-id grpc-web compress error-pages ip client-certificate api-key basic \
              jwt introspect login any-of forward-auth signature \
              authorize body-limit rate-limit quota added ext-proc cache waf \
-             validate transform soap transcode concurrency fault token-issuer"
+             validate transform soap transcode concurrency fault token-issuer account"
         );
     }
 

@@ -74,6 +74,8 @@ impl PolicyType for Validate {
     const IS_FOR_TEAMS: bool = true;
     const IS_FOR_STEPS: bool = true;
     const READS_RECEIVED_REQUEST: bool = true;
+    // The description is of the target's API.
+    const RUNS_FOR_ENDPOINTS: bool = false;
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

@@ -1,5 +1,6 @@
 //! The table of all targets. Each of these modules has a function `fuzz`.
 
+mod account;
 mod admin;
 mod chitchat;
 mod compressed;
@@ -38,10 +39,10 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin chitchat compressed convert document expression ext_proc floating_ips framing
-            gossip headers hello imports journal jwt login path peer_certificate proto proto_files
-            proxy_header records request responses signing_request sinks summaries tokens transcode
-            usage validate waf
+            account admin chitchat compressed convert document expression ext_proc floating_ips
+            framing gossip headers hello imports journal jwt login path peer_certificate proto
+            proto_files proxy_header records request responses signing_request sinks summaries
+            tokens transcode usage validate waf
         }
     };
 }

@@ -9,6 +9,7 @@ mod key_revocation;
 mod key_successors;
 mod roles;
 mod secret_rotation;
+mod self_service;
 mod stolen_node;
 mod teams;
 mod viewers;

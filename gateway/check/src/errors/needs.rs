@@ -12,6 +12,7 @@
 //!   Otherwise it only warns, because it may also cover public routes and other kinds of callers.
 //! - A claim that sessions drop counts like such a fact in any rule of authorization, because a
 //!   rule may let a caller without the claim pass.
+//! - A new or changed route is also refused if the endpoints of a policy would refuse everybody.
 //! - In shadow mode, the same gaps only warn.
 //! - Any other missing fact warns. The policy fails closed or has a fallback, and routes share
 //!   policies.
@@ -43,7 +44,8 @@ use policy::{
 
 use crate::affected::Affected;
 
-/// Refuses a route that names a policy whose rule would let all requests pass.
+/// Refuses a route that names a policy whose rule would let all requests pass, or whose endpoints
+/// would refuse them all.
 pub(crate) fn check(
     affected: &Affected<'_>,
     name: &Name,
@@ -52,19 +54,23 @@ pub(crate) fn check(
 ) {
     for policy_name in &route.policies {
         let stage = affected.kinds.enforcing_stage(policy_name);
-        if !stage.is_some_and(Stage::controls_access) {
+        let has_endpoints = stage == Some(Stage::Endpoint);
+        if !has_endpoints && !stage.is_some_and(Stage::controls_access) {
             continue;
         }
         let Some(policy) = affected.policy(policy_name) else {
             continue;
         };
 
-        let facts = &policy.declaration().denies_by;
+        let declaration = policy.declaration();
+        let (facts, effect) = if has_endpoints {
+            (&declaration.needs, "would refuse everybody")
+        } else {
+            (&declaration.denies_by, "has a rule that would deny nobody")
+        };
         let policies = affected.kinds.config.policies_of(name, route);
         if let Some(problem) = find_missing(affected, &policies, Some(policy_name), facts, &[]) {
-            let message = format!(
-                "policy {policy_name} has a rule that would deny nobody, because it {problem}"
-            );
+            let message = format!("policy {policy_name} {effect}, because it {problem}");
             violations.add(format!("routes.{name}.policies"), message);
         }
     }

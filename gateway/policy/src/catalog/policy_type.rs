@@ -70,6 +70,15 @@ pub trait PolicyType: 'static {
     /// The path prefixes of all [`routes`](Self::routes). Each must begin with `/.`. Requests for
     /// such paths may contain credentials, so taps never show their bodies.
     const PATHS: &'static [&'static str] = &[];
+    /// True for a type of [`Stage::Endpoint`] that routes name. The route then also gets the
+    /// requests below `/.auth/NAME`, and the policy must answer them. They are not billed.
+    const HAS_ROUTE_ENDPOINTS: bool = false;
+    /// True if such policies also run for the requests to [the endpoints of a
+    /// route](Self::HAS_ROUTE_ENDPOINTS). These reach no target.
+    const RUNS_FOR_ENDPOINTS: bool = !matches!(
+        Self::STAGE,
+        Stage::Cache | Stage::Transform | Stage::Forward
+    );
     /// The prefixes of cookies that only this type may read. Their names must also have a dot, as
     /// in `PREFIXpolicy.part`. While the config has such a policy, the cookies of all requests move
     /// to [`Exchange::private_cookies`](crate::Exchange::private_cookies) on arrival.
@@ -243,7 +252,8 @@ pub enum Stage {
     Transform,
     /// Runs directly before the action of the route.
     Forward,
-    /// Answers the requests for its own [routes](PolicyType::routes). No other route can have it.
+    /// Answers the requests for its own [routes](PolicyType::routes), or for [its endpoints on a
+    /// route](PolicyType::HAS_ROUTE_ENDPOINTS).
     Endpoint,
 }
 

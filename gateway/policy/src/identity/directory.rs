@@ -92,6 +92,14 @@ impl<'a> ScopedDirectory<'a> {
             .filter(|key| self.includes(&key.consumer))
     }
 
+    /// Returns the API keys of a consumer.
+    pub fn keys_of(&self, consumer: &Name) -> Vec<&'a StoredKey> {
+        if !self.includes(consumer) {
+            return Vec::new();
+        }
+        self.all.config().keys.of_consumer(consumer).collect()
+    }
+
     /// Returns the consumer with this name or alias.
     #[inline]
     pub fn consumer(&self, name_or_alias: &str) -> Option<(&'a Name, &'a Consumer)> {

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use base::clock::Timestamp;
 use gateway_core::message::{
     changes::Dependence, matcher::Head, pattern::Address, provenance::Provenance,
 };
@@ -47,6 +48,23 @@ pub struct BackgroundRequest {
     pub hook: Box<dyn ResponseHook>,
 }
 
+/// A caller's usage of one limit of a quota.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QuotaStatus {
+    /// The name of the limit, as in the header `RateLimit`.
+    pub name: String,
+    /// The route, if each route has its own count.
+    pub route: Option<Name>,
+    /// What the limit counts: `requests` or `tokens`.
+    pub unit: &'static str,
+    /// The count of the current period. It can exceed `limit`, such as after a change of the plan.
+    pub used: u64,
+    /// The limit for the caller's groups.
+    pub limit: u32,
+    /// When the current period ends.
+    pub ends_at: Timestamp,
+}
+
 /// The policies that run after a policy, and the action of the route.
 pub trait RemainingChain {
     /// Returns how the chain changes messages after this policy, for this request. The effect
@@ -80,6 +98,18 @@ pub trait RemainingChain {
     /// connection of `head`.
     fn owns(&self, _address: &Address, _head: &Head<'_>) -> bool {
         false
+    }
+
+    /// True if the request is for [an endpoint](crate::PolicyType::HAS_ROUTE_ENDPOINTS) of its
+    /// route. The path alone does not show that, because it may be another spelling.
+    fn is_for_endpoint(&self) -> bool {
+        false
+    }
+
+    /// Returns the caller's quotas on all routes of the request's host that have the endpoints of
+    /// `policy`, in the order of their names.
+    fn quotas(&self, _policy: &Name, _exchange: &Exchange<'_>) -> Vec<QuotaStatus> {
+        Vec::new()
     }
 
     /// True if the client uses connection-based authentication with a target, so that its requests

@@ -164,6 +164,7 @@ impl<'a> Flow<'a> {
 
         self.sample_routed(&request, &matched.route.name);
         self.record_route(matched.route, &head.headers);
+        self.ending.record.summary.is_for_endpoint = matched.is_for_endpoint;
         if self.compiled.bypasses_mtls(&request, matched) {
             self.record_client(&head.headers);
             return Err(ErrorResponse::MTLS_REQUIRED.into());

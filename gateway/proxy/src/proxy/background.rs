@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use model::Name;
 use policy::{
     Declaration, Exchange, ReceivedRequest,
-    remaining_chain::{BackgroundRequest, Effect, RemainingChain},
+    remaining_chain::{BackgroundRequest, Effect, QuotaStatus, RemainingChain},
 };
 use traffic::Variant;
 
@@ -110,6 +110,14 @@ impl RemainingChain for RouteChain<'_> {
             && !self.matched.evades_requirement(head.host, &address.paths)
     }
 
+    fn is_for_endpoint(&self) -> bool {
+        self.matched.is_for_endpoint
+    }
+
+    fn quotas(&self, policy: &Name, exchange: &Exchange<'_>) -> Vec<QuotaStatus> {
+        self.compiled.quotas(policy, exchange)
+    }
+
     fn has_login(&self) -> bool {
         !self.connection.logins.is_empty()
     }
@@ -120,6 +128,7 @@ impl RemainingChain for RouteChain<'_> {
             index,
             exempt,
             is_respelled,
+            is_for_endpoint,
         } = self.matched;
         let detached = Detached {
             services: self.services.clone(),
@@ -129,6 +138,7 @@ impl RemainingChain for RouteChain<'_> {
             index,
             exempt,
             is_respelled,
+            is_for_endpoint,
             target: RequestTarget {
                 authority: self.target.authority.clone(),
                 host: self.target.host.clone(),
@@ -154,6 +164,7 @@ struct Detached {
     index: usize,
     exempt: RequirementSet,
     is_respelled: bool,
+    is_for_endpoint: bool,
     target: RequestTarget<'static>,
     version: Version,
     received: Option<Rc<ReceivedRequest>>,
@@ -170,6 +181,7 @@ impl Detached {
             index,
             exempt,
             is_respelled,
+            is_for_endpoint,
             target,
             version,
             received,
@@ -214,6 +226,7 @@ impl Detached {
             index,
             exempt,
             is_respelled,
+            is_for_endpoint,
         };
         let outcome = flow.serve(Box::new(head), matched, &target, start).await;
 

@@ -76,6 +76,9 @@ impl<'a> Flow<'a> {
             if let Some(response) = authorized.response {
                 return Ok(self.respond_from_policy(*response));
             }
+            if matched.is_for_endpoint {
+                return Err(ErrorResponse::NO_ROUTE.into());
+            }
         }
 
         self.choose_variant(route, &head, query.as_deref(), &hidden, &client);

@@ -1,5 +1,6 @@
 //! Keys, tokens, logins and secrets: who a caller is, and which credentials a target gets.
 
+mod account;
 pub(crate) mod any_of;
 mod introspect;
 pub(crate) mod jwt;

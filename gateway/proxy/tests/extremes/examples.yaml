@@ -114,6 +114,7 @@ examples:
       allow: {fingerprints: [aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]}
     - {type: basic, users: {secret: users}}
     - {type: token-issuer, allow: all, host: a1, audience: [a1]}
+    - {type: account, allow: [usage, rotate]}
     - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, resource: "https://a1/a"}
     - {type: jwt, issuer: {policy: tokens}, audience: [a1]}
     - {type: jwt, issuer: a1, audience: [a1], keys: {url: "http://$ORIGIN"}, tls: {ca: $CA}}

@@ -126,6 +126,9 @@ impl Rig {
     pub(crate) fn check(&mut self, field: &Field, object: &Value) -> Result<Case, Vec<Violation>> {
         let route = match field.kind {
             Kind::Upstream => json!({"upstream": "x"}),
+            Kind::Policy if field.policy_type == "account" => {
+                json!({"upstream": NAME, "policies": [NAME, "x"]})
+            }
             Kind::Policy if field.policy_type != "token-issuer" => {
                 json!({"upstream": NAME, "policies": ["x"]})
             }

@@ -258,6 +258,12 @@ impl CompiledConfig {
             return Err(Unrouted::MethodCase);
         }
 
+        if !self.endpoint_routes.is_empty()
+            && let Some(found) = self.find_endpoint(head, sent, reading)
+        {
+            return Ok(found);
+        }
+
         let (routed, path) = self.find_by_path(head, sent, reading)?;
         let served = routed.served;
         if served.is_respelled && served.route.reaches_target() {

@@ -234,7 +234,7 @@ pub fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
     for (name, entry) in &kinds.config.requirements {
         let path = format!("requirements.{name}.policies");
         kinds.check_list(&entry.spec.policies, &path, violations);
-        kinds.refuse_endpoint_policies(&entry.spec.policies, &path, violations);
+        kinds.refuse_endpoint_policies(&entry.spec.policies, None, &path, violations);
         let names: Vec<&Name> = entry.spec.policies.iter().collect();
         for (role, first, second) in kinds.conflicts(&names) {
             violations.add(
@@ -262,9 +262,17 @@ impl<'p> Matched<'p> {
     /// Returns the names of the policies that run for the request, in their order.
     #[inline]
     pub fn policies(self) -> impl Iterator<Item = &'p Name> {
-        let Self { route, exempt, .. } = self;
-        // Without exemptions, the look-up of each policy can be skipped.
+        let Self {
+            route,
+            exempt,
+            is_for_endpoint,
+            ..
+        } = self;
         route.policies.iter().filter(move |name| {
+            if is_for_endpoint && route.is_skipped_for_endpoints(name) {
+                return false;
+            }
+            // Without exemptions, the look-up of each policy can be skipped.
             exempt == 0
                 || route
                     .requiring(name)

@@ -3,6 +3,7 @@
 
 mod canary;
 mod conditions;
+mod endpoints;
 mod fixed;
 mod generated;
 mod kinds;
@@ -153,6 +154,7 @@ impl CompiledRoute {
         if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
         }
+        endpoints::compile(name, &policies, kinds, &mut rare);
         if spec.kubernetes.is_some() {
             rare.get_or_insert_default().is_generated = true;
         }

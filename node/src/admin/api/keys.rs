@@ -19,12 +19,12 @@ use model::{
     Config, Kind, Name, NodeId, Op, PolicyCatalog, Revision,
     api::{IssueKey, KeyRotation, NewKey, Object, RotateKey, WriteResult},
     config::{Secrets, StoredObject},
-    document,
     key::{self, KeyOrigin, StoredKey, import::ImportError},
 };
 use raft::Expect;
 
 use super::{objects, write};
+pub(super) use crate::tokens::{new_key, put_op};
 use crate::{
     admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::queries::Answers,
@@ -36,10 +36,6 @@ endpoints!(issue, rotate);
 
 /// The longest `ttl` of a key or a revocation, in seconds: ten years.
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
-/// Minimum key length for storing the last characters as a hint, which helps to tell keys apart.
-const HINTED_BYTES_MIN: usize = 16;
-/// The length of the hint.
-const HINT_BYTES: usize = 4;
 pub(super) const LABEL_BYTES_MAX: usize = 256;
 /// The first character of the public id of a key.
 const ID_PREFIX: char = 'k';
@@ -288,46 +284,9 @@ fn issued_ttl_s(
     Ok(ttl_s(&newest))
 }
 
-/// Returns the stored form of a credential.
-pub(super) fn new_key(
-    secrets: &Secrets,
-    credential: &str,
-    consumer: Name,
-    label: String,
-    ttl_s: Option<u64>,
-) -> model::Key {
-    // Credentials are ASCII, so the slice begins at a character boundary.
-    let hint = if credential.len() >= HINTED_BYTES_MIN {
-        &credential[credential.len() - HINT_BYTES..]
-    } else {
-        ""
-    };
-    let issued_at_s = Timestamp::now().as_secs();
-    model::Key {
-        consumer,
-        digest: tokens::key_digest(&secrets.pepper, credential),
-        pepper: secrets.pepper_number,
-        hint: hint.into(),
-        label: label.into(),
-        issued_at_s,
-        expires_at_s: ttl_s.map(|ttl_s| issued_at_s + ttl_s),
-        origin: None,
-        replaces: None,
-        replaced_by: None,
-    }
-}
-
 /// Returns a random id for a key.
 pub(super) fn new_id() -> Name {
     tokens::object_id(ID_PREFIX)
-}
-
-pub(super) fn put_op(id: &Name, key: &model::Key) -> Op {
-    Op::Put {
-        kind: Kind::Key,
-        name: id.clone(),
-        doc: document::canonical(&serde_json::json!(key)),
-    }
 }
 
 /// Returns the response with a new key, which must not be cached.
@@ -495,6 +454,8 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
 
 #[cfg(test)]
 mod tests {
+    use model::document;
+
     use super::*;
 
     fn name(text: &str) -> Name {

@@ -165,7 +165,11 @@ mod tests {
         revocation::RevokedTokens,
     };
     use parking_lot::Mutex;
-    use policy::cluster::{ChangeError, Members, NodeStopping, queries::BoxError};
+    use policy::cluster::{
+        ChangeError, Members, NodeStopping,
+        key_rotation::{RotatedKey, RotationError, RotationRequest},
+        queries::BoxError,
+    };
 
     use super::*;
 
@@ -218,6 +222,13 @@ mod tests {
                 code,
                 detail: String::new(),
             })))
+        }
+
+        fn rotate_key(
+            &self,
+            _: RotationRequest,
+        ) -> BoxFuture<'_, Result<RotatedKey, RotationError>> {
+            Box::pin(std::future::pending())
         }
 
         fn await_installed(&self, revision: Revision, _: Duration) -> BoxFuture<'_, ()> {

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use limits::{Decision, Request};
-use policy::{Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict};
+use model::Name;
+use policy::{
+    Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict, remaining_chain::QuotaStatus,
+};
 
 use super::{RateLimit, charges::Charges, cost::Cost, fields::LimitHeader, refill_after};
 use crate::{
@@ -37,6 +40,10 @@ impl Progress {
 impl Policy for ChargingLimit {
     fn declare(&self) -> Declaration {
         self.policy.declare()
+    }
+
+    fn quotas(&self, exchange: &Exchange<'_>, route: &Name) -> Vec<QuotaStatus> {
+        self.policy.quotas(exchange, route)
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

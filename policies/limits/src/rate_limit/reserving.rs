@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::{Decision, Request, Shortage};
-use policy::{BodyUse, Declaration, Exchange, Policy, Refusal, Verdict};
+use model::Name;
+use policy::{
+    BodyUse, Declaration, Exchange, Policy, Refusal, Verdict, remaining_chain::QuotaStatus,
+};
 
 use super::{
     Limit, RateLimit,
@@ -48,6 +51,10 @@ struct Outcome {
 impl Policy for ReservingLimit {
     fn declare(&self) -> Declaration {
         self.policy.declare()
+    }
+
+    fn quotas(&self, exchange: &Exchange<'_>, route: &Name) -> Vec<QuotaStatus> {
+        self.policy.quotas(exchange, route)
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

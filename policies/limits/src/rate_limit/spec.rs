@@ -36,7 +36,7 @@ pub(crate) struct Spec<A> {
     /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
     /// combination has its own count. With `all`, all requests count together. Required.
     #[serde(default)]
-    by: By,
+    pub(super) by: By,
     /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
     /// is `cluster`.
     #[serde(default)]

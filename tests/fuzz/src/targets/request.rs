@@ -13,7 +13,7 @@
 //! - A text between `<<` and `>>` is encoded in base64url, as the parts of a JSON Web Token are.
 
 mod backend;
-mod client;
+pub(super) mod client;
 mod config;
 
 use std::{

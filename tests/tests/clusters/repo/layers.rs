@@ -268,6 +268,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "policies-auth",
             "policies-ext-proc",
             "policies-limits",
+            "policy",
             "raft",
             "traffic",
             "transcode",

@@ -459,3 +459,27 @@ async fn revoked_keys_are_refused_although_the_rest_of_the_config_can_not_be_ins
     let (_, rich) = ask(&gateway, Some(("rich", &credential(2))), GRANT).await;
     assert_eq!(use_token(&gateway, &rich["access_token"]).await, 200);
 }
+
+#[tokio::test]
+async fn a_token_cannot_rotate_the_key_for_which_it_was_issued() {
+    let target = Origin::with_body("hello").await;
+    let gateway = gateway(&target).await;
+    let account = json!({"type": "account", "allow": ["usage", "rotate"]});
+    let route = json!({"upstream": "u", "policies": ["machines", "me"]});
+    gateway
+        .put(&[(Kind::Policy, "me", account), (Kind::Route, "r", route)])
+        .await;
+
+    let key = credential(1);
+    let form = "grant_type=client_credentials";
+    let (_, grant) = ask(&gateway, Some(("acme", key.as_str())), form).await;
+    let token = grant["access_token"].as_str().unwrap();
+    let lines = format!("Host: a\r\nAuthorization: Bearer {token}");
+    for (request, status) in [("GET /.auth/me/keys", 200), ("POST /.auth/me/rotate", 403)] {
+        let mut client = gateway.client().await;
+        client
+            .write(format!("{request} HTTP/1.1\r\n{lines}\r\n\r\n"))
+            .await;
+        assert_eq!(client.response().await.status, status, "{request}");
+    }
+}

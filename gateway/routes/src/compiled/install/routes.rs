@@ -121,6 +121,7 @@ impl CompiledConfig {
         let route = Arc::new(route);
         self.remove_route(name);
         self.router.insert(&route);
+        self.endpoint_routes.insert(&route);
         self.protected_headers.add_route(&route);
         if route.raw_path {
             self.raw_routes += 1;
@@ -131,6 +132,7 @@ impl CompiledConfig {
     fn remove_route(&mut self, name: &Name) {
         if let Some(route) = self.routes.remove(name) {
             self.router.remove(&route);
+            self.endpoint_routes.remove(&route);
             self.protected_headers.remove_route(&route);
             self.routes_version += 1;
             if route.raw_path {
@@ -213,7 +215,7 @@ pub fn compile_route(
 
     let mut violations = Violations::default();
     let path = format!("routes.{name}.policies");
-    kinds.refuse_endpoint_policies(&entry.spec.policies, &path, &mut violations);
+    kinds.refuse_endpoint_policies(&entry.spec.policies, Some(name), &path, &mut violations);
     violations.into_result()?;
 
     let missing: Vec<Violation> = route

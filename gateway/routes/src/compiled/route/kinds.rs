@@ -51,24 +51,37 @@ impl<'k> PolicyKinds<'k> {
         }
     }
 
-    /// Reports endpoint policies in a list. They serve their own paths, so a route can't use them.
-    /// `path` is the path of the list in the config.
+    /// Reports the endpoint policies that a list can't have. `route` is `None` for the list of a
+    /// requirement. `path` is the path of the list in the config.
     pub(crate) fn refuse_endpoint_policies(
         &self,
         names: &[Name],
+        route: Option<&Name>,
         path: &str,
         violations: &mut Violations,
     ) {
         for (index, name) in names.iter().enumerate() {
-            if let Some(kind) = self.get(name).filter(|kind| kind.stage == Stage::Endpoint) {
-                let message = format!(
-                    "is of the type {}, which needs no route and protects none: name a policy \
-                     that accepts its credentials",
-                    kind.name
-                );
-                violations.add(format!("{path}[{index}]"), message);
-            }
+            let Some(kind) = self.get(name).filter(|kind| kind.stage == Stage::Endpoint) else {
+                continue;
+            };
+            let problem = if !kind.has_route_endpoints {
+                "needs no route and protects none: name a policy that accepts its credentials"
+            } else if route.is_some_and(|route| self.adds_endpoints(name, route)) {
+                continue;
+            } else {
+                "works only if a route of the same owner names it: add it to such a route"
+            };
+            let message = format!("is of the type {}, which {problem}", kind.name);
+            violations.add(format!("{path}[{index}]"), message);
         }
+    }
+
+    /// True if a policy has endpoints on a route that names it. The other policies of the route see
+    /// their responses, so the route must belong to the owner of the policy.
+    pub(crate) fn adds_endpoints(&self, policy: &Name, route: &Name) -> bool {
+        self.get(policy)
+            .is_some_and(|kind| kind.has_route_endpoints)
+            && self.config.owner(policy.as_str()) == self.config.owner(route.as_str())
     }
 
     /// Returns these policies in the order of the catalog. Policies of the same type keep their

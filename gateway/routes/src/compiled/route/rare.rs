@@ -67,6 +67,10 @@ pub(super) struct RareParts {
     pub(super) team: Option<model::Name>,
     /// The requirements that hold for only some requests.
     pub(super) partial: Option<PartialRequirements>,
+    /// The policies that have endpoints on the route.
+    pub(super) endpoint_policies: Box<[model::Name]>,
+    /// The policies that don't run for the requests to these endpoints.
+    pub(super) skipped_for_endpoints: Box<[model::Name]>,
 }
 
 /// The rewritten path, query and host for the upstream request.

@@ -24,7 +24,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Sends `bytes`, half-closes the connection, and returns everything that the gateway sends.
-pub(super) fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub(in crate::targets) fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut response = Vec::new();
     // After a partial preface, the gateway would wait until its header timeout.
     if PREFACE.starts_with(bytes) {
