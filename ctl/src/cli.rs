@@ -10,9 +10,8 @@ use model::api::WaitFor;
 
 use crate::{
     command::{
-        address_list, apply, audit, cache, certificate, cluster, console,
-        consumer::ConsumerSpec,
-        context, doctor, export,
+        address_list, apply, audit, cache, certificate, cluster, console, consumer, context,
+        doctor, export,
         floating_ip::FloatingIpSpec,
         group::GroupSpec,
         history, import, issuer, key, limits, login,
@@ -88,7 +87,7 @@ enum Command {
     Registry(Verbs<RegistrySpec>),
     /// Consumers: clients that have API keys.
     #[command(subcommand)]
-    Consumer(Verbs<ConsumerSpec>),
+    Consumer(consumer::Command),
     /// Policies: authentication, rate limits, quotas, CORS, IP allowlists, caching, token budgets
     /// for LLMs, and rules for MCP tools.
     #[command(subcommand)]
@@ -337,7 +336,7 @@ impl Command {
             Command::Upstream(command) => command.run(global).await,
             Command::Site(command) => command.run(global).await,
             Command::Registry(verb) => verb.run(global).await,
-            Command::Consumer(verb) => verb.run(global).await,
+            Command::Consumer(command) => command.run(global).await,
             Command::Policy(verb) => verb.run(global).await,
             Command::Group(verb) => verb.run(global).await,
             Command::Requirement(verb) => verb.run(global).await,

@@ -10,8 +10,11 @@
 //! Each format has its own module, which lists routes as `Rule`s in the order in which the old
 //! gateway tries them. The module `order` then adjusts the rules until Phalanx, which prefers the
 //! most specific route, makes the same choice.
+//!
+//! [`consumers()`] reads no config, but a spreadsheet of customers.
 
 mod address;
+mod consumers;
 mod field;
 mod gateway_api;
 mod host;
@@ -34,6 +37,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 pub use crate::{
+    consumers::{Sheet, SheetError, SheetOptions, consumers},
     gateway_api::gateway_api,
     kong::kong,
     nginx::{Files, IncludedFile, matches, nginx},

@@ -25,6 +25,7 @@ use self::{forwarding::PathMode, policies::PolicySchemas};
 pub(crate) use self::{forwarding::Source, policies::check_policy};
 use crate::{
     Imported, Options, SourcePosition,
+    consumers::write_keys,
     field::put,
     report::{Effect, Finding, Leftover, Report},
     rule::Rule,
@@ -102,6 +103,8 @@ pub(crate) struct Output {
     lists: BTreeMap<String, String>,
     /// The lines of the credentials script.
     script: Vec<String>,
+    /// The consumer of each API key or password. The script stores them with one command.
+    pub(crate) keys: BTreeMap<String, String>,
     certificates: Vec<certificates::Certificate>,
     /// True if all certificates get the minimum version TLS 1.3.
     pub(crate) requires_tls13: bool,
@@ -335,6 +338,7 @@ impl Output {
         self.disable_invalid_objects();
         self.report_ports();
         self.report_credentials();
+        self.add_keys_to_script();
 
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let files = std::mem::take(&mut self.lists)
@@ -353,11 +357,11 @@ impl Output {
 
     /// Tells the user to run the credentials script, if it has any commands.
     fn report_credentials(&mut self) {
-        let count = self
+        let commands = self
             .script
             .iter()
-            .filter(|command| command.starts_with("gwctl "))
-            .count();
+            .filter(|command| command.starts_with("gwctl "));
+        let count = commands.count() + self.keys.len();
         if count > 0 {
             let step = match &self.options.credentials_file {
                 Some(file) => format!("run `sh {}`", text::shell(file)),
@@ -368,6 +372,14 @@ impl Output {
                  `gwctl apply`"
             );
             self.findings.add(Effect::Step, &self.start, text);
+        }
+    }
+
+    /// Adds the command that stores all keys. They were checked by the rules of their gateway.
+    fn add_keys_to_script(&mut self) {
+        if !self.keys.is_empty() {
+            let table = write_keys(&self.keys);
+            self.add_credential("gwctl consumer import - --keys-only --verbatim", &table);
         }
     }
 

@@ -1,9 +1,12 @@
-//! `gwctl consumer`: options for consumers, and the columns of the list.
+//! `gwctl consumer`: options for consumers, the columns of the list, and the import.
 
-use clap::Args;
+pub(crate) mod import;
+
+use clap::{Args, Subcommand};
 use model::Kind;
 use serde_json::Value;
 
+use self::import::Import;
 use crate::{
     command::object::{Put, Spec, Verbs},
     error::CommandError,
@@ -11,6 +14,33 @@ use crate::{
     input::field,
     output::table::join_strings,
 };
+
+/// Commands for consumers.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    #[command(flatten)]
+    Object(Box<Verbs<ConsumerSpec>>),
+    /// Import consumers and their API keys from a spreadsheet: all rows, or none.
+    #[command(before_help = "\
+Examples:
+  gwctl consumer import customers.csv --dry-run
+  gwctl consumer import customers.csv --name ID --key Token --group Plan --label Email
+
+The id `C-4711` gives the name `c-4711`, and `Gold Plan` finds the group `gold-plan`.
+For a team, write its prefix into the file, as in `pay.C-4711` and `pay.Gold Plan`.
+Only the platform can import a team's keys, with --team.")]
+    Import(Box<Import>),
+}
+
+impl Command {
+    /// Runs the command.
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
+        match self {
+            Self::Object(verb) => verb.run(global).await,
+            Self::Import(import) => Box::pin(import.run(global)).await,
+        }
+    }
+}
 
 /// The options for a consumer.
 #[derive(Debug, Args)]

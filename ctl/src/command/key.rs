@@ -10,15 +10,22 @@ use base::clock::Timestamp;
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
-    api::{IssueKey, KeyRequest, KeyRotation, ListObjects, NewKey, RotateKey, RotateKeyRequest},
+    api::{
+        GetObject, ImportConsumers, ImportRequest, ImportRow, IssueKey, KeyRequest, KeyRotation,
+        ListObjects, NewKey, RotateKey, RotateKeyRequest,
+    },
 };
 use serde_json::Value;
 
 use self::{delete::Delete, file::parse_keys, list::List};
 use crate::{
     client::{Call, Client},
-    command::{object::list_with, write::WriteOptions},
-    error::{CommandError, check_lagging},
+    command::{
+        consumer::import::{ImportOptions, list_errors, report},
+        object::list_with,
+        write::WriteOptions,
+    },
+    error::{CONFLICT, CommandError, REFUSED, check_lagging},
     global::Global,
     input::{parse_name, read},
     output::{self, Format, number::quantity, time::format_expiry},
@@ -40,13 +47,10 @@ pub(crate) enum Command {
     Import {
         /// File with one key per line, or `-` for standard input.
         file: String,
-        /// Also import lines that look like something else, such as a word or a row of a table.
-        #[arg(long)]
-        verbatim: bool,
         #[command(flatten)]
         options: KeyOptions,
         #[command(flatten)]
-        write_options: WriteOptions,
+        import_options: ImportOptions,
     },
     /// Revoke a key and its successors from self-service, or all keys of a consumer.
     #[command(visible_alias = "revoke")]
@@ -82,31 +86,6 @@ pub(crate) struct KeyOptions {
     ttl: Option<String>,
 }
 
-impl KeyOptions {
-    /// Issues a new key, or imports the key `import`.
-    async fn issue(
-        &self,
-        global: &Global,
-        client: &Client,
-        write_options: &WriteOptions,
-        import: Option<String>,
-    ) -> Result<NewKey, CommandError> {
-        // The node doubts a key that only `--verbatim` or the rest of its file has vouched for.
-        let verbatim = import
-            .as_deref()
-            .is_some_and(|key| model::key::import::check(key, false).is_err());
-        let request = KeyRequest {
-            consumer: self.consumer.clone(),
-            label: self.label.clone(),
-            ttl: self.ttl.clone(),
-            import,
-            verbatim,
-        };
-        let call = Call::new(&IssueKey {}, &request, &write_options.parameters(global));
-        client.send(call).await
-    }
-}
-
 impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
@@ -116,7 +95,15 @@ impl Command {
                 options,
                 write_options,
             } => {
-                let issued = options.issue(global, &client, &write_options, None).await?;
+                let request = KeyRequest {
+                    consumer: options.consumer,
+                    label: options.label,
+                    ttl: options.ttl,
+                    import: None,
+                    verbatim: false,
+                };
+                let call = Call::new(&IssueKey {}, &request, &write_options.parameters(global));
+                let issued = client.send(call).await?;
                 print_new_key(global, &client, &issued).await
             }
             Self::Rotate {
@@ -136,12 +123,17 @@ impl Command {
             }
             Self::Import {
                 file,
-                verbatim,
                 options,
-                write_options,
+                import_options,
             } => {
-                let keys = parse_keys(&file, &read(&file)?, verbatim)?;
-                import_keys(global, &client, &file, keys, &options, &write_options).await
+                Box::pin(import_keys(
+                    global,
+                    &client,
+                    &file,
+                    &options,
+                    &import_options,
+                ))
+                .await
             }
             Self::Delete(delete) => delete.run(global, &client).await,
             Self::List(list) => list.run(global, &client).await,
@@ -149,46 +141,71 @@ impl Command {
     }
 }
 
-/// Imports the keys of a file one by one, and stops at the first error.
+/// Imports the keys of a file in one revision.
 async fn import_keys(
     global: &Global,
     client: &Client,
     file: &str,
-    keys: Vec<String>,
     options: &KeyOptions,
-    write_options: &WriteOptions,
+    import_options: &ImportOptions,
 ) -> Result<(), CommandError> {
-    let total = keys.len();
-
-    let mut last = None;
-    for (index, key) in keys.into_iter().enumerate() {
-        let result = options
-            .issue(global, client, write_options, Some(key))
-            .await;
-        match result {
-            Ok(imported) => last = Some(imported),
-            Err(mut error) => {
-                error.text = format!(
-                    "key {} of {total}: {}; imported {} before it",
-                    index + 1,
-                    error.text,
-                    quantity(index, "key")
-                );
-                return Err(error);
-            }
-        }
-    }
-    let Some(last) = last else {
+    let keys = parse_keys(file, &read(file)?, import_options.verbatim)?;
+    if keys.is_empty() {
         return Err(CommandError::usage(format!(
             "{file}: the file contains no keys"
         )));
+    }
+
+    let rows = keys.into_iter().map(|key| ImportRow {
+        consumer: options.consumer.to_string(),
+        key_label: options.label.clone(),
+        ttl: options.ttl.clone(),
+        ..key
+    });
+    let request = ImportRequest {
+        keys_only: true,
+        ..import_options.request(rows.collect())
+    };
+    let response = import_options.send(global, client, &request).await;
+    let result = match response {
+        Err(refusal) if refusal.violation_paths().count() > 0 => {
+            let exit = find_exit_code(client, &options.consumer, request).await?;
+            return Err(list_errors(CommandError { exit, ..refusal }, Vec::new()));
+        }
+        result => result?,
     };
 
-    let imported = quantity(total, "key");
-    output::write(&format!("Imported {imported} of {}.\n", options.consumer))?;
-    output::warn(&last.warnings);
-    // Nodes apply changes in order, so a node with the last key has all of them.
-    check_lagging(&last.lagging)
+    let verb = if request.dry_run {
+        "Would import"
+    } else {
+        "Imported"
+    };
+    let keys = quantity(result.new_keys + result.existing_keys, "key");
+    let summary = format!("{verb} {keys} of {}.", options.consumer);
+    report(global, &summary, &result)
+}
+
+/// Returns the exit code for refused keys, because the node has one status for all bad rows. Fails
+/// if the consumer is missing.
+async fn find_exit_code(
+    client: &Client,
+    consumer: &Name,
+    mut request: ImportRequest,
+) -> Result<u8, CommandError> {
+    let get = GetObject {
+        kind: Kind::Consumer,
+        name: consumer.clone(),
+    };
+    client.call(&get).await?;
+
+    // Without the options, the only error that remains is a key of another consumer.
+    request.dry_run = true;
+    for row in &mut request.rows {
+        row.key_label.clear();
+        row.ttl = None;
+    }
+    let checked = client.call_with(&ImportConsumers {}, &request).await;
+    Ok(if checked.is_ok() { REFUSED } else { CONFLICT })
 }
 
 /// Prints a new key. It can't be retrieved later.

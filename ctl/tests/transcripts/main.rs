@@ -7,6 +7,7 @@
 //! | `# TEXT` | the claim of this case, and of the next cases without one |
 //! | `$ ARGUMENTS` | the command |
 //! | `stdin TEXT`, `terminal TEXT` | the input, from a file or typed on a terminal |
+//! | more `stdin` lines | further lines of that file |
 //! | `screen` | standard output is a terminal |
 //! | `> REQUEST` | the next request: its method, target, preconditions and body |
 //! | `> … zstd BODY` | a request whose body is compressed |
@@ -66,7 +67,7 @@ impl Case<'_> {
         }
 
         let mut file = tempfile::tempfile()?;
-        file.write_all(self.get("stdin").unwrap_or_default().as_bytes())?;
+        file.write_all(self.all("stdin").join("\n").as_bytes())?;
         file.rewind()?;
         Ok(file)
     }
@@ -220,4 +221,9 @@ fn a_switch_names_its_clients_and_its_end() {
 #[test]
 fn files_are_checked_before_their_upload_and_after_their_download() {
     check(include_str!("files.txt"));
+}
+
+#[test]
+fn an_import_is_one_request_and_a_bad_row_makes_it_a_dry_run() {
+    check(include_str!("import.txt"));
 }

@@ -180,10 +180,13 @@ impl<'k> Kong<'k> {
             );
             return self.output.report_step(&node.position, text);
         }
+        let holder = self.output.keys.get(key);
         let obstacle = if is_digest {
             Some("is only a digest".to_owned())
         } else if expires {
             Some("is valid only for its `ttl`".to_owned())
+        } else if let Some(other) = holder.filter(|holder| *holder != consumer) {
+            Some(format!("is also a credential of {other}"))
         } else {
             let unusable = model::key::import::check(key, true).err();
             unusable.map(|error| error.to_string())
@@ -196,11 +199,7 @@ impl<'k> Kong<'k> {
             return self.output.report_step(&node.position, text);
         }
 
-        let mut command = format!("gwctl key import - --consumer {consumer}");
-        if model::key::import::check(key, false).is_err() {
-            command.push_str(" --verbatim");
-        }
-        self.output.add_credential(&command, key);
+        self.output.keys.insert(key.to_owned(), consumer.to_owned());
     }
 
     pub(super) fn import_certificates(&mut self) {

@@ -137,7 +137,7 @@ fn credentials_are_only_in_the_script() {
     assert!(
         imported
             .credentials
-            .contains("gwctl key import - --consumer acme <<'END0'\nacme-key-12345\nEND0\n")
+            .contains("--verbatim <<'END0'\nname,key\nacme,acme-key-12345\nEND0\n")
     );
     assert!(
         !imported.document.contains("acme-key-12345")

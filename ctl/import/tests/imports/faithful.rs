@@ -211,7 +211,7 @@ consumers:
         imported.value["consumers"],
         json!({"ann": {"groups": ["admin"]}, "ann-2": {"groups": ["admin-2"]}})
     );
-    assert!(imported.credentials.contains("--consumer ann-2 "));
+    assert!(imported.credentials.contains("ann-2,key-of-the-second"));
 }
 
 #[test]

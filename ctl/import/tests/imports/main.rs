@@ -17,6 +17,7 @@ mod nginx_sites;
 mod odd_values;
 mod openapi_security;
 mod raw_paths;
+mod spreadsheets;
 mod sweeps;
 mod traefik_setups;
 mod usual_setups;

@@ -6,7 +6,10 @@
 use std::collections::BTreeSet;
 
 use base::secret::trim;
-use model::key::import::{self, ImportError};
+use model::{
+    api::ImportRow,
+    key::import::{self, ImportError},
+};
 
 use crate::error::CommandError;
 
@@ -21,12 +24,12 @@ struct Line<'t> {
     error: Option<ImportError>,
 }
 
-/// Returns the distinct keys in the lines of a file. `file` is the name of the file, for the error.
+/// Returns a row without a consumer for each distinct key. `file` is the name for the error.
 pub(super) fn parse_keys(
     file: &str,
     text: &str,
     is_verbatim: bool,
-) -> Result<Vec<String>, CommandError> {
+) -> Result<Vec<ImportRow>, CommandError> {
     let texts = base::text_file::lines(text).map(trim);
     let mut lines: Vec<Line<'_>> = (1..)
         .zip(texts)
@@ -49,7 +52,14 @@ pub(super) fn parse_keys(
     if refused.is_empty() {
         let mut seen = BTreeSet::new();
         lines.retain(|line| seen.insert(line.text));
-        return Ok(lines.iter().map(|line| line.text.to_owned()).collect());
+        let rows = lines.iter().map(|line| ImportRow {
+            line: line.number,
+            key: Some(line.text.to_owned()),
+            // The node doubts a key that only `--verbatim` or the rest of its file has vouched for.
+            verbatim: import::check(line.text, false).is_err(),
+            ..ImportRow::default()
+        });
+        return Ok(rows.collect());
     }
 
     let error = CommandError::usage(format!(
@@ -63,7 +73,8 @@ pub(super) fn parse_keys(
     }
     Err(error.hint(
         "leave only the keys of this consumer in the file, one in each line, without a title or \
-         quotes. If these lines really are keys, add --verbatim",
+         quotes. For a table, use `gwctl consumer import`. If these lines really are keys, add \
+         --verbatim",
     ))
 }
 
@@ -124,6 +135,11 @@ mod tests {
 
     const KEY: &str = "7Zx4Tm2q9LwB7v1K";
 
+    fn keys(text: &str, is_verbatim: bool) -> Vec<String> {
+        let rows = parse_keys("keys.txt", text, is_verbatim).unwrap();
+        rows.into_iter().filter_map(|row| row.key).collect()
+    }
+
     /// Returns the numbers of the refused lines.
     fn refused_lines(text: &str) -> Vec<usize> {
         let Err(error) = parse_keys("keys.txt", text, false) else {
@@ -142,7 +158,7 @@ mod tests {
     #[test]
     fn line_ends_and_invisible_characters_are_no_part_of_a_key() {
         let text = format!("\r\n{KEY} \r\n\u{feff}{KEY}\r\t{KEY}\u{a0}\n\n");
-        assert_eq!(parse_keys("keys.txt", &text, false).unwrap(), [KEY]);
+        assert_eq!(keys(&text, false), [KEY]);
     }
 
     #[test]
@@ -167,7 +183,7 @@ mod tests {
 
     #[test]
     fn verbatim_lines_are_keys_if_they_are_usable() {
-        let keys = parse_keys("keys.txt", "open-sesame\nid:7Zx4,Tm2q", true).unwrap();
+        let keys = keys("open-sesame\nid:7Zx4,Tm2q", true);
         assert_eq!(keys, ["open-sesame", "id:7Zx4,Tm2q"]);
         assert!(parse_keys("keys.txt", "open-sesame\nshort", true).is_err());
     }

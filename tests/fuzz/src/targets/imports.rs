@@ -1,7 +1,8 @@
 //! Configs of other gateways. Every input is either translated or rejected, and comments that quote
-//! the old config must not inject content into the document.
+//! the old config must not inject content into the document. The rows of a spreadsheet of consumers
+//! have distinct lines of the file.
 
-use import::Options;
+use import::{Options, SheetOptions};
 use model::{Name, document};
 
 pub(super) fn fuzz(data: &[u8]) {
@@ -22,5 +23,11 @@ pub(super) fn fuzz(data: &[u8]) {
         if let Ok(read) = document::parse(&imported.document) {
             assert_eq!(read, imported.value, "{}", imported.document);
         }
+    }
+
+    if let Ok(sheet) = import::consumers(text, &SheetOptions::default()) {
+        let lines = base::text_file::lines(text).count();
+        assert!(sheet.rows.is_sorted_by(|row, next| row.line < next.line));
+        assert!(sheet.rows.iter().all(|row| row.line <= lines));
     }
 }
