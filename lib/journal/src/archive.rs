@@ -3,7 +3,8 @@
 //! Only the newest segment of a series is ever written. A torn record is zeroed before the next
 //! write. So corruption loses only the later records of the same segment.
 //!
-//! There is no index of records. Reading one record reads its file, which has at most 4 MiB.
+//! There is no index of records. Reading one record reads its file, which has at most 4 MiB, or
+//! only that record.
 //!
 //! Why not redb: its file doubles when it grows and hardly shrinks, so it can't keep a limit of
 //! space. A damaged file can also make it panic. Removing whole files works even on a full disk.
@@ -37,6 +38,8 @@ pub struct Series {
     pub name: &'static str,
     /// How long records are kept.
     pub retention: Duration,
+    /// The newest records of this span are kept even if the archive is full.
+    pub retention_min: Duration,
     /// How far out of order a record's timestamp may be.
     pub lateness_max: Duration,
 }
@@ -121,20 +124,12 @@ impl Archive {
     /// deletes old records if there is no room. The record is durable when this returns.
     ///
     /// # Errors
-    /// If the disk fails, or the record is larger than a sixteenth of the archive. Later records
-    /// can still be stored.
+    /// If the disk fails, or the record is larger than 80 MiB. Later records can still be stored.
     pub fn append(&mut self, series: usize, time: Timestamp, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
-        let Some(store) = self.stores.get(series) else {
+        if series >= self.stores.len() {
             return Ok(());
-        };
-        if bytes > segment_bytes {
-            return Err(Error::TooLarge {
-                file: store.folder.clone(),
-                bytes: record.len(),
-                max: segment_bytes.saturating_sub(OVERHEAD_BYTES),
-            });
         }
 
         self.make_room(bytes)?;
@@ -153,7 +148,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes old segments until `bytes` more bytes fit, or no segment is left.
+    /// Removes old segments until `bytes` more bytes fit, or no segment may be removed.
     fn make_room(&mut self, bytes: u64) -> Result<(), Error> {
         while self.bytes() + bytes > self.bytes_max
             && let Some(series) = self.series_to_shrink()
@@ -163,13 +158,13 @@ impl Archive {
         Ok(())
     }
 
-    /// Returns the first series that has several segments, or else the first that has any.
+    /// Of the series that can shrink, returns the first with several segments, or else the first.
     fn series_to_shrink(&self) -> Option<usize> {
         let stores = &self.stores;
         stores
             .iter()
-            .position(|store| store.segments.len() > 1)
-            .or_else(|| stores.iter().position(|store| !store.segments.is_empty()))
+            .position(|store| store.segments.len() > 1 && store.can_shrink())
+            .or_else(|| stores.iter().position(SeriesStore::can_shrink))
     }
 
     /// Returns the records of a series with times in this range. They can be read while others
@@ -210,6 +205,17 @@ impl SeriesStore {
             segments,
             newest: None,
         })
+    }
+
+    /// True if there is an oldest segment, and the others cover [`Series::retention_min`].
+    fn can_shrink(&self) -> bool {
+        let others_s = match self.segments.as_slice() {
+            [] => return false,
+            // The clock may have been set back.
+            [_, second, .., newest] => newest.first_s.abs_diff(second.first_s),
+            _ => 0,
+        };
+        others_s >= self.series.retention_min.as_secs()
     }
 
     fn remove_oldest(&mut self, files: &dyn Files) -> Result<(), Error> {

@@ -9,11 +9,13 @@ use crate::files::SystemFiles;
 const MINUTES: Series = Series {
     name: "minutes",
     retention: Duration::from_secs(10_000),
+    retention_min: Duration::ZERO,
     lateness_max: Duration::ZERO,
 };
 const DAYS: Series = Series {
     name: "days",
     retention: Duration::MAX,
+    retention_min: Duration::ZERO,
     lateness_max: Duration::from_secs(100),
 };
 const BYTES_MAX: u64 = 32 << 10;
@@ -168,15 +170,25 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
             .unwrap();
     }
     assert!(times(&archive, 0, 0..1_000).contains(&999) && archive.bytes() <= BYTES_MAX);
+}
 
-    let refused = archive
-        .append(
-            0,
-            Timestamp::from_secs(1_000),
-            &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()],
-        )
-        .unwrap_err();
-    assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
+#[test]
+fn a_full_archive_keeps_the_minimum_span_and_records_of_any_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let series = Series {
+        retention_min: Duration::from_secs(60),
+        ..MINUTES
+    };
+    let mut archive = Archive::open(Arc::new(SystemFiles), dir.path(), &[series], 1_000).unwrap();
+    for time_s in (0..200).step_by(10) {
+        archive
+            .append(0, Timestamp::from_secs(time_s), &record(time_s))
+            .unwrap();
+    }
+    assert_eq!(
+        times(&archive, 0, 0..200),
+        Vec::from_iter((120..200).step_by(10))
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ const FOLDER: &str = "/traffic";
 const SERIES: Series = Series {
     name: "minutes",
     retention: Duration::MAX,
+    retention_min: Duration::ZERO,
     lateness_max: Duration::ZERO,
 };
 const BYTES_MAX: u64 = 1 << 20;
