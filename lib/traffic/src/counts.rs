@@ -4,7 +4,7 @@ use ahash::HashMap;
 use base::clock::Timestamp;
 
 use crate::{
-    ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
+    Bill, BillCounts, BillRow, ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
     epoch::{ByKind, Epoch, IdMap},
     grid::Grid,
     histogram,
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The traffic in an interval, by route, consumer, upstream and target. [`ROWS_MAX`] bounds its
-/// memory.
+/// memory, except for the bill.
 #[derive(Debug, Clone, Default)]
 pub struct Counts {
     pub(crate) totals: Totals,
@@ -34,6 +34,10 @@ pub struct Counts {
     pub(crate) codes: Names,
     /// The id translation tables for the epochs of the added batches.
     pub(crate) translations: HashMap<Epoch, ByKind<IdMap>>,
+    /// The same for the ids in `bill`.
+    pub(crate) bill_translations: HashMap<Epoch, ByKind<IdMap>>,
+    /// The exact counts of each consumer.
+    pub bill: Bill,
     /// The busiest client addresses, and the paths that matched no route.
     pub sampled: Sampled,
 }
@@ -60,7 +64,7 @@ impl Counts {
         self.consumers.intern(name)
     }
 
-    /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
+    /// Returns the id of a name for [`Record::upstream`], [`Record::policy`] or [`Record::groups`].
     pub fn key_id(&mut self, name: &str) -> u32 {
         self.keys.intern(name)
     }
@@ -102,9 +106,15 @@ impl Counts {
     /// Counts a request.
     pub fn count(&mut self, record: &Record) {
         self.count_with_code(record, self.codes.id_or_none(record.code_id()));
+        self.bill.add_row(&BillRow {
+            consumer: self.consumers.name(record.consumer),
+            groups: self.keys.name(record.groups),
+            route: self.routes.names.name(record.route),
+            counts: BillCounts::from(record),
+        });
     }
 
-    /// Counts a request whose code has this id.
+    /// Counts a request whose code has this id, in all tables except the bill.
     pub(crate) fn count_with_code(&mut self, record: &Record, code: u32) {
         let tally = Tally::from(record);
         let bucket = histogram::bucket(tally.duration_us);
@@ -158,6 +168,7 @@ impl Counts {
         let codes = self.codes.intern_all(other.codes.iter());
         self.totals.merge(&other.totals, &codes);
         self.sampled.merge(&other.sampled);
+        self.bill.merge(&other.bill);
 
         let routes = self.routes.names.intern_all(other.routes.names.iter());
         for (route, (_, stats)) in routes.iter().zip(other.routes.iter()) {

@@ -21,7 +21,7 @@ impl Epoch {
 pub(crate) struct ByKind<T> {
     pub(crate) routes: T,
     pub(crate) consumers: T,
-    /// Upstreams, targets and policies.
+    /// Upstreams, targets, policies and combinations of groups.
     pub(crate) keys: T,
     pub(crate) codes: T,
 }

@@ -10,6 +10,8 @@ use crate::ROWS_MAX;
 pub const NONE: &str = "(none)";
 /// The name of the row for everything beyond a limit. No object can have this name.
 pub const OTHERS: &str = "(others)";
+/// Stands for the groups of requests that were counted without them. No object can have this name.
+pub const UNKNOWN: &str = "(unknown)";
 /// The code for errors that come from a target rather than from the gateway.
 pub const TARGET_ERROR: &str = "(target)";
 /// The code for a status of 400 or more that the route itself answers with, by `respond`.
@@ -51,6 +53,8 @@ impl NameList {
 pub(crate) struct Names {
     ids: HashMap<Arc<str>, u32>,
     pub(crate) list: NameList,
+    /// False if new names get an id even though the table [is full](Self::is_full).
+    is_limited: bool,
 }
 
 impl Default for Names {
@@ -58,6 +62,7 @@ impl Default for Names {
         let mut names = Self {
             ids: HashMap::default(),
             list: NameList::default(),
+            is_limited: true,
         };
         names.intern(NONE);
         names.intern(OTHERS);
@@ -66,14 +71,22 @@ impl Default for Names {
 }
 
 impl Names {
+    /// Returns a table in which every name gets an id of its own. The caller must bound them.
+    pub(crate) fn unlimited() -> Self {
+        Self {
+            is_limited: false,
+            ..Self::default()
+        }
+    }
+
     /// Returns the id of a name, and adds the name if it is new. Returns the id of [`OTHERS`] if
-    /// there are [`ROWS_MAX`] names already.
+    /// a limited table has [`ROWS_MAX`] names already.
     pub(crate) fn intern(&mut self, name: &str) -> u32 {
         if let Some(id) = self.ids.get(name) {
             return *id;
         }
         match u32::try_from(self.ids.len()) {
-            Ok(id) if !self.is_full() => {
+            Ok(id) if !self.is_limited || !self.is_full() => {
                 let name: Arc<str> = name.into();
                 self.list.push(name.clone());
                 self.ids.insert(name, id);
@@ -113,7 +126,7 @@ impl Names {
             .map(|name| &**name)
     }
 
-    /// True if new names don't get an id of their own.
+    /// True if the table has at least [`ROWS_MAX`] names.
     pub(crate) fn is_full(&self) -> bool {
         self.ids.len() >= ROWS_MAX
     }

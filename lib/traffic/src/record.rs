@@ -82,6 +82,8 @@ pub struct Record {
     pub route: u32,
     /// The consumer that sent the request.
     pub consumer: u32,
+    /// The [groups](crate::BillRow::groups) of that consumer.
+    pub groups: u32,
     /// The upstream that the route has chosen.
     pub upstream: u32,
     /// The policy that has refused or failed the request. For a request that succeeds, the policy
@@ -108,6 +110,8 @@ pub struct Record {
     pub is_past_deadline: bool,
     /// True if the body of the response has ended with an error.
     pub is_incomplete: bool,
+    /// True if the client has left before any response.
+    pub is_abandoned: bool,
     /// True if the client is blocked, or a maintenance covers the request. Such a request is not
     /// judged, even if a redirect or a policy has answered it first.
     pub is_switched_off: bool,

@@ -5,7 +5,7 @@
 //! loop.
 
 use crate::{
-    Counts, Record,
+    BillCounts, Counts, Record,
     epoch::{ByKind, Epoch},
     names::{NONE_ID, NameList, Names, OTHERS_ID},
     stats::TargetResponse,
@@ -57,18 +57,25 @@ pub struct Recorder {
     records: Records,
 }
 
+/// Returns the tables of a new epoch. They have room for every name, so that no request is missing
+/// from a bill. A full table only grows until the batch is taken.
+fn empty_names(codes: Names) -> ByKind<Names> {
+    ByKind {
+        routes: Names::unlimited(),
+        consumers: Names::unlimited(),
+        keys: Names::unlimited(),
+        codes,
+    }
+}
+
 impl Recorder {
     /// Creates a recorder with an empty batch. `codes` are the gateway's own error codes, in the
     /// order of [`Record::code`].
     #[must_use]
     pub fn new(codes: &[&str]) -> Self {
-        let names = ByKind {
-            codes: Counts::new(codes).codes,
-            ..ByKind::default()
-        };
         Self {
             epoch: Epoch::next(),
-            names,
+            names: empty_names(Counts::new(codes).codes),
             records: Records::default(),
         }
     }
@@ -89,7 +96,7 @@ impl Recorder {
         self.names.consumers.intern(name)
     }
 
-    /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
+    /// Returns the id of a name for [`Record::upstream`], [`Record::policy`] or [`Record::groups`].
     pub fn key_id(&mut self, name: &str) -> u32 {
         self.names.keys.intern(name)
     }
@@ -101,6 +108,7 @@ impl Recorder {
         if epoch != self.epoch && record.route != NONE_ID {
             record.route = OTHERS_ID;
             record.consumer = OTHERS_ID;
+            record.groups = NONE_ID;
             record.upstream = NONE_ID;
             record.policy = NONE_ID;
         }
@@ -171,10 +179,7 @@ impl Recorder {
 
         // Start with empty tables, so that names which are no longer used free their ids.
         if routes.is_full() || consumers.is_full() || keys.is_full() {
-            self.names = ByKind {
-                codes: codes.clone(),
-                ..ByKind::default()
-            };
+            self.names = empty_names(codes.clone());
             self.epoch = Epoch::next();
         }
         batch
@@ -237,8 +242,28 @@ impl Counts {
         }
 
         self.translations.insert(*epoch, ids);
+        self.add_to_bill(batch);
         if let Some(earlier) = &records.earlier {
             self.merge(earlier);
+        }
+    }
+
+    /// Adds the requests of a batch to the bill, which has its own ids.
+    fn add_to_bill(&mut self, batch: &Batch) {
+        let ids = self.bill_translations.entry(batch.epoch).or_default();
+        let from = &batch.names;
+        for record in batch.requests() {
+            if record.consumer == NONE_ID {
+                continue;
+            }
+            let to = &mut self.bill.names;
+            let key = [
+                ids.consumers
+                    .translate(record.consumer, &from.consumers, to),
+                ids.keys.translate(record.groups, &from.keys, to),
+                ids.routes.translate(record.route, &from.routes, to),
+            ];
+            self.bill.add_by_ids(key, &BillCounts::from(record));
         }
     }
 }

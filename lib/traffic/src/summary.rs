@@ -1,9 +1,9 @@
 //! The sums of a minute, an hour or a day, as nodes store and send them
 //! (docs/design/statistics.md#summaries).
 //!
-//! A summary has five parts: totals, routes, consumers, targets and samples. Each is compressed on
-//! its own with zstd, so a chart reads only the part that it needs. Older versions refuse a summary
-//! with a newer format.
+//! A summary has six parts: totals, routes, consumers, targets, samples and the bill. Each is
+//! compressed on its own with zstd, so a chart reads only the part that it needs. Older versions
+//! skip a part that they don't know, and refuse a summary with a newer format.
 //!
 //! A summary has these tables:
 //!
@@ -16,13 +16,14 @@
 //! A query adds up the rows that pass its filters. If no table has the combination, the query is
 //! refused, and never answered with numbers of a wider scope. A part of a summary keeps its 20,000
 //! busiest rows. Beyond that, the last name of a key counts as `(others)`, so the sums of the other
-//! names stay exact.
+//! names stay exact. The bill keeps all its rows.
 //!
 //! Why not store each request: that needs about 1,000 times the space. Why not time series: they
 //! need a series for each pair of route and consumer, and their quantiles of several nodes can't be
 //! exact.
 
 mod add;
+mod bill;
 mod build;
 mod columns;
 mod histograms;
@@ -34,6 +35,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use self::{
+    bill::BillPart,
     columns::{Callers, GridColumns, Routes, TotalsPart},
     sampled::SampledPart,
 };
@@ -42,8 +44,10 @@ use self::{
 const FORMAT: u32 = 1;
 /// The maximum size of a part before compression, in bytes. 20,000 routes need about 12 MB.
 const PART_BYTES_MAX: usize = 16 << 20;
-/// The maximum size of all parts together.
+/// The maximum size of all parts together, except the bill.
 const BYTES_MAX: u64 = 32 << 20;
+/// The maximum size of the bill before compression. It is enough for about 7 million rows.
+const BILL_BYTES_MAX: usize = 64 << 20;
 /// The default level of zstd.
 const COMPRESSION_LEVEL: i32 = 3;
 
@@ -58,6 +62,10 @@ pub struct Parts {
     pub targets: bool,
     /// The busiest client addresses, and the paths that matched no route.
     pub sampled: bool,
+    /// The [`Bill`](crate::Bill). A query to another node asks for it with a
+    /// [`BillQuery`](crate::BillQuery) instead.
+    #[serde(skip)]
+    pub bill: bool,
 }
 
 impl Parts {
@@ -67,6 +75,7 @@ impl Parts {
         consumers: true,
         targets: true,
         sampled: true,
+        bill: true,
     };
     /// Only the statistics of each route.
     pub const ROUTES: Self = Self {
@@ -74,6 +83,13 @@ impl Parts {
         consumers: false,
         targets: false,
         sampled: false,
+        bill: false,
+    };
+    /// Only the bill.
+    pub const BILL: Self = Self {
+        routes: false,
+        bill: true,
+        ..Self::ROUTES
     };
 }
 
@@ -97,6 +113,7 @@ pub struct Summary {
     pub(crate) callers: Option<Callers>,
     pub(crate) targets: Option<GridColumns>,
     pub(crate) sampled: Option<SampledPart>,
+    pub(crate) bill: Option<BillPart>,
 }
 
 /// Why a summary can't be read.
@@ -139,10 +156,12 @@ struct Envelope {
     has_gap: bool,
     #[prost(uint64, optional, tag = "12")]
     gap_from_s: Option<u64>,
+    #[prost(message, optional, tag = "13")]
+    bill: Option<Packed>,
 }
 
 impl Envelope {
-    /// The size of all parts before compression, in bytes.
+    /// The size of all parts except the bill before compression, in bytes.
     fn unpacked_size(&self) -> u64 {
         let parts = [
             &self.totals,
@@ -186,12 +205,24 @@ fn unpack<M: Message + Default>(
     name: &'static str,
     is_valid: impl Fn(&M) -> bool,
 ) -> Result<Option<M>, InvalidSummary> {
+    unpack_up_to(PART_BYTES_MAX, packed, is_wanted, name, is_valid)
+}
+
+/// Like [`unpack`], for a part that may have `bytes_max` bytes before compression.
+fn unpack_up_to<M: Message + Default>(
+    bytes_max: usize,
+    packed: &Option<Packed>,
+    is_wanted: bool,
+    name: &'static str,
+    is_valid: impl Fn(&M) -> bool,
+) -> Result<Option<M>, InvalidSummary> {
     let packed = match packed {
         Some(packed) if is_wanted => packed,
         _ => return Ok(None),
     };
 
-    if let Ok(size @ ..=PART_BYTES_MAX) = usize::try_from(packed.size)
+    if let Ok(size) = usize::try_from(packed.size)
+        && size <= bytes_max
         && let Ok(bytes) = zstd::bulk::decompress(&packed.compressed, size)
         && let Ok(message) = M::decode(&bytes[..])
         && is_valid(&message)
@@ -209,7 +240,17 @@ impl Summary {
         self.totals.stats.tallies.row(0).requests
     }
 
-    /// The uncompressed size of the parts, in bytes. Decoded, they need up to eight times as much.
+    /// True if the summary lacks the routes, consumers or targets that `parts` asks for, for
+    /// example because only its bill was kept.
+    #[must_use]
+    pub fn lacks_details(&self, parts: Parts) -> bool {
+        (parts.routes && self.routes.is_none())
+            || (parts.consumers && self.callers.is_none())
+            || (parts.targets && self.targets.is_none())
+    }
+
+    /// The uncompressed size of the parts except the bill, in bytes. Decoded, they need up to eight
+    /// times as much.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let parts = [
@@ -237,6 +278,7 @@ impl Summary {
             callers: self.callers.as_ref().map(pack),
             targets: self.targets.as_ref().map(pack),
             sampled: self.sampled.as_ref().map(pack),
+            bill: self.bill.as_ref().map(pack),
         };
         envelope.encode_to_vec()
     }
@@ -258,6 +300,26 @@ impl Summary {
         }
 
         let totals = unpack(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
+        // Version 0.4.0 writes no bill, so its consumers stand in.
+        let lacks_bill = parts.bill && envelope.bill.is_none();
+        let callers = unpack(
+            &envelope.callers,
+            parts.consumers || lacks_bill,
+            "consumers",
+            Callers::is_valid,
+        )?;
+        let bill = if lacks_bill {
+            callers.as_ref().map(BillPart::from_callers)
+        } else {
+            unpack_up_to(
+                BILL_BYTES_MAX,
+                &envelope.bill,
+                parts.bill,
+                "bill",
+                BillPart::is_valid,
+            )?
+        };
+
         Ok(Self {
             from_s: envelope.from_s,
             to_s: envelope.to_s,
@@ -267,12 +329,8 @@ impl Summary {
             gap_from_s: envelope.gap_from_s,
             totals: totals.ok_or(InvalidSummary::Damaged("totals"))?,
             routes: unpack(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
-            callers: unpack(
-                &envelope.callers,
-                parts.consumers,
-                "consumers",
-                Callers::is_valid,
-            )?,
+            callers: callers.filter(|_| parts.consumers),
+            bill,
             targets: unpack(
                 &envelope.targets,
                 parts.targets,

@@ -27,7 +27,7 @@ pub use traffic::Verdict;
 
 /// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
-/// The id in a [`Record`] for a missing consumer, upstream or policy.
+/// The id in a [`Record`] for a missing name.
 const NO_ID: u32 = 0;
 /// The [`Record::revision`] of a request whose targets have changed since the revision was
 /// installed.
@@ -150,11 +150,22 @@ impl Traffic {
         } else {
             summary.revision.0
         };
-        let consumer = summary.get(&summary.consumer);
+        let consumer = summary
+            .get(&summary.consumer)
+            .filter(|_| !summary.is_for_endpoint);
+        let groups = summary.get(&summary.groups);
         let upstream = summary.get(&summary.upstream);
         let policy = summary.responsible_policy(outcome, latency);
 
         worker.record(|recorder| {
+            // The epoch can end while a request runs.
+            let route = if summary.route_label.epoch == recorder.epoch() {
+                summary.route_label.id
+            } else {
+                summary
+                    .route()
+                    .map_or(NO_ID, |name| recorder.route_id(name))
+            };
             let record = Record {
                 ended_at: worker.now.get(),
                 duration: latency,
@@ -162,8 +173,9 @@ impl Traffic {
                 bytes_out: outcome.bytes_out,
                 cost: outcome.cost.unwrap_or_default(),
                 revision,
-                route: summary.route_label.id,
+                route,
                 consumer: consumer.map_or(NO_ID, |name| recorder.consumer_id(name)),
+                groups: groups.map_or(NO_ID, |names| recorder.key_id(names)),
                 upstream: upstream.map_or(NO_ID, |name| recorder.key_id(name)),
                 policy: policy.map_or(NO_ID, |name| recorder.key_id(name)),
                 address: summary.client.map(address::network),
@@ -179,11 +191,13 @@ impl Traffic {
                     outcome.reason,
                     Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)
                 ),
+                is_abandoned: summary.is_abandoned,
                 is_switched_off: summary.is_in_maintenance
+                    || summary.is_for_endpoint
                     || matches!(outcome.reason, Some(Reason::AddressBlocked)),
                 reported_client: summary.reported_client,
             };
-            recorder.record(summary.route_label.epoch, record);
+            recorder.record(recorder.epoch(), record);
         });
     }
 
@@ -314,6 +328,31 @@ mod tests {
                 figures.tally.bytes
             ),
             (3, 3, 9)
+        );
+    }
+
+    #[test]
+    fn a_request_that_outlasts_an_epoch_is_billed_with_its_names() {
+        let (sender, receiver) = sync_channel(1);
+        let traffic = Traffic::new(Some(sender));
+        let [route, consumer, paid, eu] =
+            ["orders", "acme", "paid", "eu"].map(|name| Name::new(name).unwrap());
+        let mut summary = RequestSummary::default();
+        summary.set_route(&route, traffic.route_label(&route));
+        summary.set_consumer(&consumer);
+        summary.set_groups(&[paid, eu]);
+
+        let worker = traffic.0.as_ref().unwrap();
+        worker.recorder.replace(Recorder::new(&[]));
+        traffic.count(&summary, &outcome(None), Duration::ZERO);
+        drop(traffic);
+
+        let mut sum = Counts::default();
+        sum.add_batch(&receiver.recv().unwrap());
+        let row = sum.bill.rows()[0];
+        assert_eq!(
+            [row.consumer, row.groups, row.route],
+            ["acme", "paid+eu", "orders"]
         );
     }
 

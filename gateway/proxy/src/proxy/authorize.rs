@@ -135,6 +135,12 @@ impl Flow<'_> {
             &mut exchange,
             |policy, decided, exchange| {
                 record_decision(&mut self.ending, self.compiled, policy.name(), decided);
+                if let Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) =
+                    decided
+                {
+                    // The client may leave during the wait.
+                    record_consumer(&mut self.ending, self.compiled, exchange, None);
+                }
                 if let Some(request) = &mut self.first_request {
                     request.note_decision(policy, exchange);
                 }
@@ -143,7 +149,12 @@ impl Flow<'_> {
         .await;
 
         self.variant = remaining.variant.get();
-        record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
+        record_chain(
+            &mut self.ending,
+            self.compiled,
+            &mut exchange,
+            outcome.as_ref().err(),
+        );
         if let Some(facts) = route.expression_facts() {
             exchange.enter_route();
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
@@ -233,7 +244,12 @@ fn record_decision(
 
 /// Records the results of a policy chain: the refusal, the caller, the log fields and the cost.
 #[inline]
-fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Option<&Refused<'_>>) {
+fn record_chain(
+    ending: &mut Ending,
+    compiled: &CompiledConfig,
+    exchange: &mut Exchange<'_>,
+    refused: Option<&Refused<'_>>,
+) {
     if let Some(policy) = refused.and_then(|refused| refused.policy) {
         ending.record.summary.set_policy(policy);
         if let Some(RefusalCause(cause)) = exchange.hooks.notes.get::<RefusalCause>() {
@@ -257,14 +273,35 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
         }
     }
 
-    if let Some(caller) = &exchange.caller
-        && let Some(consumer) = &caller.consumer
+    let verified = exchange.verified_consumer.filter(|_| refused.is_some());
+    record_consumer(ending, compiled, exchange, verified);
+}
+
+/// Records the caller's consumer, or else `verified`, with its groups in the config. The groups of
+/// a token are left out, because the config would not bound their combinations.
+#[inline]
+fn record_consumer(
+    ending: &mut Ending,
+    compiled: &CompiledConfig,
+    exchange: &Exchange<'_>,
+    verified: Option<&Name>,
+) {
+    let summary = &mut ending.record.summary;
+    let caller = exchange.caller.as_ref();
+    let identified = caller.and_then(|caller| caller.consumer.as_ref());
+    let Some(consumer) = identified.or(verified) else {
+        summary.clear_consumer();
+        return;
+    };
+
+    summary.set_consumer(consumer);
+    // A caller borrows the groups of its consumer, unless a token has added some.
+    if identified.is_some()
+        && let Some(Cow::Borrowed(groups)) = caller.map(|caller| &caller.groups)
     {
-        ending.record.summary.set_consumer(consumer);
-    } else if refused.is_some()
-        && let Some(consumer) = exchange.verified_consumer
-    {
-        ending.record.summary.set_consumer(consumer);
+        summary.set_groups(groups);
+    } else if let Some(entry) = compiled.config.consumers.get(consumer) {
+        summary.set_groups(&entry.spec.groups);
     }
 }
 

@@ -277,6 +277,8 @@ impl Drop for Ending {
             .call
             .as_ref()
             .is_some_and(|call| call.is_past_deadline(duration));
+        self.record.summary.is_abandoned =
+            self.latency.is_none() && matches!(self.reason, Some(Reason::ClientGone));
 
         let latency = self.latency.unwrap_or_else(|| self.measure_latency());
         self.services

@@ -3,7 +3,7 @@
 use base::clock::Timestamp;
 
 use super::{Parts, Summary};
-use crate::{Counts, stats::Mergeable};
+use crate::{BillQuery, Counts, stats::Mergeable};
 
 impl Summary {
     /// Returns these parts of the summary as if only the wanted routes had had requests. Samples
@@ -57,6 +57,7 @@ impl Counts {
     /// Adds all rows that belong to these routes.
     fn add_rows(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
         self.add_routes(summary, &is_wanted);
+        self.bill.add(summary, &BillQuery::ALL, &is_wanted);
 
         if let Some(callers) = &summary.callers {
             let routes: Vec<Option<u32>> = callers

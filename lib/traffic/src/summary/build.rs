@@ -7,6 +7,7 @@ use base::clock::Timestamp;
 
 use super::{
     Parts, Summary,
+    bill::BillPart,
     columns::{
         Callers, GridColumns, Routes, StatsColumns, StringColumn, TotalsPart, clear_if_all_zero,
     },
@@ -79,14 +80,14 @@ impl<'a> SortedNames<'a> {
 
 /// Writes each distinct name to a column once, so that rows can refer to names by position.
 #[derive(Default)]
-struct Dictionary<'a> {
-    column: StringColumn,
+pub(super) struct Dictionary<'a> {
+    pub(super) column: StringColumn,
     positions: HashMap<&'a str, u32>,
 }
 
 impl<'a> Dictionary<'a> {
     /// Returns the position of a name in the column, and appends the name if it is new.
-    fn intern(&mut self, name: &'a str) -> u32 {
+    pub(super) fn intern(&mut self, name: &'a str) -> u32 {
         let next = u32::try_from(self.positions.len()).unwrap_or(u32::MAX);
         *self.positions.entry(name).or_insert_with(|| {
             self.column.push(name);
@@ -157,6 +158,7 @@ impl Counts {
             callers: parts.consumers.then(|| self.callers_part(to_s)),
             targets: parts.targets.then(|| self.grid_columns(&self.targets)),
             sampled: parts.sampled.then(|| SampledPart::new(&self.sampled)),
+            bill: parts.bill.then(|| BillPart::new(&self.bill)),
         }
     }
 

@@ -39,7 +39,7 @@ fn length_to_u32(length: usize) -> u32 {
 }
 
 /// Returns the value in a row, or 0 if the column is omitted.
-fn value_at(column: &[u64], row: usize) -> u64 {
+pub(super) fn value_at(column: &[u64], row: usize) -> u64 {
     column.get(row).copied().unwrap_or_default()
 }
 
@@ -73,17 +73,22 @@ impl StringColumn {
     }
 
     /// True if each position refers to a string of this column.
-    fn has_positions(&self, positions: &[u32]) -> bool {
+    pub(super) fn has_positions(&self, positions: &[u32]) -> bool {
         positions
             .iter()
             .all(|position| (*position as usize) < self.len())
     }
 
     pub(super) fn is_valid(&self) -> bool {
+        self.is_valid_up_to(TEXT_BYTES_MAX)
+    }
+
+    /// True if the lengths fit the text, and no string has more than `bytes_max` bytes.
+    pub(super) fn is_valid_up_to(&self, bytes_max: u32) -> bool {
         let mut end = 0_usize;
         for length in &self.lengths {
             end = end.saturating_add(*length as usize);
-            if *length > TEXT_BYTES_MAX || !self.text.is_char_boundary(end) {
+            if *length > bytes_max || !self.text.is_char_boundary(end) {
                 return false;
             }
         }

@@ -110,7 +110,7 @@ proptest! {
 
     #[test]
     fn damaged_parts_are_usable_or_rejected(
-        part in 0..5_usize,
+        part in 0..6_usize,
         at: usize,
         xor in 1..=u8::MAX,
         keep: usize,
@@ -140,6 +140,7 @@ proptest! {
             1 => envelope.routes = damage(summary.routes.as_ref().unwrap(), at, xor, keep),
             2 => envelope.callers = damage(summary.callers.as_ref().unwrap(), at, xor, keep),
             3 => envelope.sampled = damage(summary.sampled.as_ref().unwrap(), at, xor, keep),
+            4 => envelope.bill = damage(summary.bill.as_ref().unwrap(), at, xor, keep),
             _ => envelope.targets = damage(summary.targets.as_ref().unwrap(), at, xor, keep),
         }
         if let Ok(summary) = Summary::decode(&envelope.encode_to_vec(), Parts::ALL) {
@@ -224,4 +225,21 @@ fn long_names_and_large_summaries_are_rejected() {
         Summary::decode(&envelope.encode_to_vec(), Parts::ALL),
         Err(InvalidSummary::Damaged("size"))
     );
+}
+
+/// Version 0.4.0 reads format 1, and skips the field of the bill.
+#[test]
+fn a_summary_with_a_bill_has_all_that_version_0_4_0_reads() {
+    let encode = |parts| {
+        let summary = counts().summary(Timestamp::range_from_secs(0..120), parts);
+        summary.encode()
+    };
+    let mut envelope = Envelope::decode(&encode(Parts::ALL)[..]).unwrap();
+    assert!(envelope.format == 1 && envelope.bill.take().is_some());
+
+    let without_bill = Parts {
+        bill: false,
+        ..Parts::ALL
+    };
+    assert_eq!(envelope.encode_to_vec(), encode(without_bill));
 }

@@ -14,7 +14,7 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
 use model::{Name, Owner, Revision, Visibility};
-use traffic::{ReportedClient, Variant, Verdict};
+use traffic::{GROUP_SEPARATOR, ReportedClient, Variant, Verdict};
 
 use crate::{
     client::client_address::ClientAddress,
@@ -60,6 +60,8 @@ pub struct RequestSummary {
     /// The team whose host prefix has the request. Only set for a request without a route.
     pub(crate) team: Span,
     pub(crate) consumer: Span,
+    /// The groups of the consumer, joined by [`GROUP_SEPARATOR`].
+    pub(crate) groups: Span,
     /// The policy that has refused or failed the request.
     pub(crate) policy: Span,
     /// What that policy says about its refusal. Without a policy, the rule that an invalid request
@@ -88,8 +90,13 @@ pub struct RequestSummary {
     pub is_fixed_response: bool,
     /// True for a gRPC call that has lasted until the client's deadline.
     pub is_past_deadline: bool,
+    /// True if the client has left before any response.
+    pub is_abandoned: bool,
     /// True if a maintenance covers the request.
     pub is_in_maintenance: bool,
+    /// True for a request to an endpoint of one of the route's policies. It is neither billed nor
+    /// judged.
+    pub is_for_endpoint: bool,
     /// The client that an untrusted peer reports.
     pub(crate) reported_client: Option<ReportedClient>,
     /// The gRPC status of the response. 0 (OK) also for requests that are not gRPC calls.
@@ -334,6 +341,26 @@ impl RequestSummary {
     /// Records the consumer that sent the request.
     pub fn set_consumer(&mut self, consumer: &Name) {
         self.consumer = self.push(consumer.as_str());
+    }
+
+    /// Records the groups that the consumer has in the config.
+    #[inline]
+    pub fn set_groups(&mut self, groups: &[Name]) {
+        let start = self.texts.len();
+        for group in groups {
+            if self.texts.len() > start {
+                self.texts.push(GROUP_SEPARATOR);
+            }
+            self.texts.push_str(group.as_str());
+        }
+        self.groups = start..self.texts.len();
+    }
+
+    /// Records that the request has no consumer.
+    #[inline]
+    pub fn clear_consumer(&mut self) {
+        self.consumer = Span::default();
+        self.groups = Span::default();
     }
 
     /// Records the policy that has refused or failed the request.
