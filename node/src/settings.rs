@@ -109,7 +109,8 @@ model::declare_settings! {
         pub(crate) team_files_bytes_max: u64 = setting(Node, size(), "256MiB"),
         /// Disk space for the statistics of earlier [traffic](../recipes/traffic.md), at least
         /// 16MiB. If it is full, the oldest minutes are deleted first, then the oldest hours. The
-        /// days of other nodes take at most half of it. `0` stores none
+        /// days of other nodes take at most half of it. The counts for bills are kept in
+        /// addition. `0` stores none
         pub(crate) traffic_disk: u64 = setting(Traffic, values::traffic_disk(), "512MiB"),
         /// Existing directory into which the node writes
         /// [encrypted backups](../recipes/backups.md#scheduled-backups). Without it, the node

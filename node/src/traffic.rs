@@ -12,7 +12,9 @@ mod copies;
 mod former;
 mod load;
 mod lost;
+mod range;
 mod report;
+mod restores;
 mod sharing;
 mod steps;
 mod store;
@@ -45,10 +47,11 @@ use crate::cluster::{clocks::Clocks, handle::Membership, queries::Responders};
 
 pub(crate) use former::copy_own_days;
 pub(crate) use lost::LostMember;
+pub(crate) use range::SummaryRange;
 pub(crate) use report::{
-    Received, StepFilter, Steps, SummaryRange, TrafficQuery, add_up, ask, ask_for, installed_at,
-    summaries,
+    Received, StepFilter, Steps, TrafficQuery, add_up, ask, ask_for, installed_at, summaries,
 };
+pub(crate) use restores::find_restores;
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
 pub(crate) use steps::STEP_S;
 pub(crate) use store::{HOUR_S, MINUTE_S};
@@ -82,7 +85,7 @@ pub(crate) struct Traffic {
     /// The summaries of earlier minutes.
     store: Store,
     copies: Copies,
-    /// The disk space for `store` and `copies` together.
+    /// The disk space for `store` and `copies` together, besides their bills.
     bytes_max: u64,
     disk_bytes: IntGauge,
     /// Limits the concurrency of [`Self::run_blocking`].
@@ -160,11 +163,11 @@ impl Traffic {
 
     /// Limits the local summaries to the disk space that the copies leave, and updates the metric.
     fn update_disk_quota(&self) {
-        let copies_bytes = self.copies.bytes();
-        self.store
-            .set_bytes_max(self.bytes_max.saturating_sub(copies_bytes));
+        let left_bytes = self.bytes_max.saturating_sub(self.copies.quota_bytes());
+        self.store.set_bytes_max(left_bytes);
+        let bytes = self.store.bytes() + self.copies.bytes();
         self.disk_bytes
-            .set(i64::try_from(self.store.bytes() + copies_bytes).unwrap_or(i64::MAX));
+            .set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
     /// Aggregates the workers' batches until all workers have exited.

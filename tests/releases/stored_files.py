@@ -145,7 +145,7 @@ def close_days(node: Node) -> None:
         wait_until("the node listens", lambda: witness.has("admin.sock"))
         token = gwctl_json("cluster token create")["token"]
         gwctl(f"cluster join {node.peer} --token {token} --wait-for-vote", data=witness.data)
-        wait_until("the past days are closed", lambda: node.has("traffic/days/*"))
+        wait_until("the past days are closed", lambda: node.has("traffic/bills/*"))
         gwctl("cluster leave", data=witness.data)
 
 

@@ -8,7 +8,7 @@ use model::{
     api::{GetQuotas, QuotaGaps, QuotaReport, QuotaReportItem, ResetQuotas},
 };
 
-use self::month::Month;
+use self::month::{Month, Split};
 use crate::{
     client::{Call, NodeNames},
     command::{
@@ -31,13 +31,23 @@ use crate::{
     before_help = "\
 Examples:
   gwctl usage --consumer acme
-  gwctl usage --month 2026-11 -o csv"
+  gwctl usage --month 2026-11 --by group -o csv"
 )]
 pub(crate) struct Usage {
     /// Instead of quotas, show the admitted requests of all consumers in this month (UTC), such as
     /// `2026-11` or `last`.
     #[arg(long, value_parser = Month::parse, conflicts_with_all = ["limit", "policy"])]
     month: Option<Month>,
+    /// Split the month's requests by the groups that their consumer had at the time, by route, or
+    /// by both: `group,route`.
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        requires = "month",
+        value_name = "COLUMNS"
+    )]
+    by: Vec<Split>,
     /// Number of quotas to show, sorted by usage.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
     limit: usize,
@@ -78,7 +88,7 @@ impl Usage {
             return reset::print(global, &result);
         }
         if let Some(month) = self.month {
-            return month.run(global, &client, self.consumer).await;
+            return month.run(global, &client, self.consumer, &self.by).await;
         }
 
         let request = GetQuotas {

@@ -113,6 +113,9 @@ pub struct TrafficReport {
     /// The names of the former members in this report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<FormerNode>,
+    /// The times in this period whose requests a restored backup lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<RestoreGap>,
 }
 
 /// A node that has statistics, but is no longer a member.

@@ -7,7 +7,7 @@ use anyhow::Context;
 use base::clock;
 use gateway_proxy::Registry;
 use jiff::Timestamp;
-use model::{Config, Kind, cluster::Cluster};
+use model::{Config, Kind, api::Crash, cluster::Cluster};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 
@@ -118,6 +118,8 @@ pub(crate) struct Scheduler<'a> {
     pub(crate) status: &'a BackupStatus,
     pub(crate) cluster: &'a ClusterHandle,
     pub(crate) traffic: &'a Arc<Traffic>,
+    /// Returns the crashes that this node knows of.
+    pub(crate) list_crashes: &'a (dyn Fn() -> Vec<Crash> + Sync),
 }
 
 impl Scheduler<'_> {
@@ -242,7 +244,9 @@ impl Scheduler<'_> {
         // Its two waits must leave time for the rest of the backup.
         let data = &self.settings.data;
         let wait_max = self.settings.backup_every / 4;
-        let exporting = traffic::backup::export(self.traffic, self.cluster, data, wait_max);
+        let crashes = (self.list_crashes)();
+        let exporting =
+            traffic::backup::export(self.traffic, self.cluster, data, crashes, wait_max);
         // Boxed, because the future is large.
         let exported = Box::pin(exporting).await;
         let traffic = exported.context("collect the traffic statistics")?;

@@ -23,6 +23,7 @@ use self::files::BackupFiles;
 use crate::{
     cluster::{address, counters::snapshots},
     identity::{self, NodeIdentity, NodeInfo},
+    node::crashes,
     os::{
         data_dir::lock,
         data_key::{self, DataKey},
@@ -241,18 +242,22 @@ async fn restore(
     let newest_key_id = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let gossip_key = tokens::gossip_key(newest_key_id.wrapping_add(1));
     let members = cluster.nodes.clone();
+    let changed_s = state.last_changed_at().map_or(0, |time| time.as_secs());
     let revision = state.found(&data, node, gossip_key).await?;
 
     let cutoff = statistics.describe_cutoff();
     match statistics {
-        Statistics::Backup(days) => days
-            .restore(data.path(), &members)
-            .context("restore the traffic statistics")?,
+        Statistics::Backup(days) => {
+            crashes::restore(&data, days.crashes());
+            days.restore(data.path(), &members, changed_s)
+                .context("restore the traffic statistics")?;
+        }
         // A damaged disk must not prevent the recovery of the cluster.
         Statistics::Member(member) => {
             // These have what the member has counted without a quorum.
             snapshots::FILE.copy(&member, &data);
             backlog::FILE.copy(&member, &data);
+            crashes::restore_from_member(&member, &data);
             if let Err(error) = restore_from_member(&member, data.path(), &members) {
                 let _ = writeln!(
                     io::stderr(),

@@ -1,6 +1,6 @@
 //! When this node has crashed. A crash loses the newest counts of traffic and quotas, so the
 //! reports for billing ask all members for their crashes. Members also keep each other's crashes,
-//! because a node that has crashed is often removed.
+//! because a node that has crashed is often removed. Backups have them too.
 //!
 //! The sign of a crash is the admin socket, which only a clean shutdown removes. A crash is a
 //! problem that has ended, so `gwctl doctor` still exits with 0.
@@ -51,6 +51,20 @@ impl KnownCrashes {
                 self.add_other(node, crash);
             }
         }
+    }
+
+    /// Lists the crashes of the other nodes that may have lost counts of this time.
+    fn list_others(&self, times_s: &Range<u64>) -> Vec<Crash> {
+        let mut found = Vec::new();
+        for (node_id, crashes) in &self.others {
+            let relevant = crashes.iter().filter(|crash| affects(crash, times_s));
+            found.extend(relevant.map(|crash| Crash {
+                node_id: *node_id,
+                from_s: crash.start,
+                to_s: crash.end,
+            }));
+        }
+        found
     }
 
     /// Adds a crash, unless it is known. Nodes differ in the times that they have observed.
@@ -185,17 +199,35 @@ pub(crate) async fn find(cluster: &ClusterHandle, times_s: Range<u64>) -> Vec<Cr
     for (id, crashes) in cluster.ask(&GetCrashes).await.answers {
         known.merge(id, crashes);
     }
+    known.list_others(&times_s)
+}
 
-    let mut found = Vec::new();
-    for (node_id, crashes) in known.others {
-        let relevant = crashes.iter().filter(|crash| affects(crash, &times_s));
-        found.extend(relevant.map(|crash| Crash {
-            node_id,
-            from_s: crash.start,
-            to_s: crash.end,
-        }));
+/// Returns all crashes that this node knows of, for a backup.
+pub(crate) fn list_known(node: &Node, cluster: &ClusterHandle) -> Vec<Crash> {
+    let mut known = KnownCrashes::default();
+    known.merge(cluster.identity.node_id, node.crashes.borrow().clone());
+    known.list_others(&(0..u64::MAX))
+}
+
+/// Stores the crashes of a backup in a restored data directory. Blocks on file I/O.
+pub(crate) fn restore(data: &DataDir, crashes: &[Crash]) {
+    let mut known = KnownCrashes::default();
+    for crash in crashes {
+        known.add_other(crash.node_id, crash.from_s..crash.to_s);
     }
-    found
+    save(data, &known);
+}
+
+/// Copies the crashes that a stopped member knows of to a restored data directory. Like its
+/// requests, its own crashes count for the new node. Blocks on file I/O.
+pub(crate) fn restore_from_member(member: &DataDir, data: &DataDir) {
+    save(data, &load(member));
+}
+
+fn save(data: &DataDir, known: &KnownCrashes) {
+    if let Ok(json) = serde_json::to_vec(known) {
+        FILE.save(data, &json);
+    }
 }
 
 /// True if a crash may have lost counts of this time. It loses at most the minute before it.
@@ -246,6 +278,20 @@ mod tests {
             known.add_other(NodeId(2 + id), 10..20);
         }
         assert!(known.others.len() == NODES_MAX && !known.others.contains_key(&NodeId(1)));
+    }
+
+    #[test]
+    fn a_restore_keeps_the_crashes_of_its_source() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [first, second] = dirs.each_ref().map(|dir| DataDir::plain(dir.path()));
+        let crashes = [Crash {
+            node_id: NodeId(2),
+            from_s: 10,
+            to_s: 20,
+        }];
+        restore(&first, &crashes);
+        restore_from_member(&first, &second);
+        assert_eq!(load(&second).list_others(&(0..100)), crashes);
     }
 
     #[test]

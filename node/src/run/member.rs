@@ -470,11 +470,13 @@ async fn expire_drains(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
 
 /// Writes the scheduled backups.
 async fn write_backups(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    let list_crashes = || crashes::list_known(&node, &cluster);
     let scheduler = Scheduler {
         settings: &node.settings,
         status: &node.backups,
         cluster: &cluster,
         traffic: &node.traffic,
+        list_crashes: &list_crashes,
     };
     scheduler.run().await;
 }

@@ -3,13 +3,15 @@
 //!
 //! For each node and day, a backup has the summary with the most requests that any member has. A
 //! restore stores them as copies of former members. It marks the days of a silent member as
-//! incomplete, from its newest copy until the backup.
+//! incomplete, from its newest copy until the backup, and the time since the backup as a gap of
+//! all nodes.
 //!
 //! The summaries precede the snapshot in a backup, unless there are none. They begin with
 //! `PHXDAYS1`, followed by frames of `[length u32][record]`. Each record is a payload with a
 //! checksum, which also covers the index of the frame. Integers are little-endian. A payload is:
 //!
 //! - `[day u64][node u64][requests u64][summary]` for a daily summary,
+//! - the same with three zeros and JSON for the *notes*, which version 0.4.0 takes for an old day,
 //! - `[time u64][node u64]` for a *silent* member, which did not answer, or
 //! - empty, which marks the end.
 
@@ -30,13 +32,17 @@ use futures::future::join_all;
 use journal::DataDir;
 use model::{
     NodeId,
+    api::Crash,
     cluster::{ClusterMember, Presence},
 };
+use serde::{Deserialize, Serialize};
+use traffic::{Parts, Summary};
 
 use super::{
     COPIES_FOLDER, FOLDER, Traffic,
     copies::{Copies, Day},
     former::record_gap,
+    restores::{self, NO_NODE},
     sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
 };
 use crate::{cluster::handle::ClusterHandle, identity::NodeIdentity};
@@ -44,6 +50,21 @@ use crate::{cluster::handle::ClusterHandle, identity::NodeIdentity};
 const MAGIC: &[u8] = b"PHXDAYS1";
 /// How long workers may take to pass on the counts of finished requests.
 const BATCH_DELAY: Duration = Duration::from_millis(1_200);
+
+/// The day under which a backup has its [`Notes`].
+const NOTES_DAY: Day = Day {
+    number: 0,
+    node: NO_NODE,
+    requests: 0,
+};
+
+/// What reports need besides the summaries, in order to name their gaps after a restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Notes {
+    /// The summaries have the requests until this Unix time.
+    taken_s: u64,
+    crashes: Vec<Crash>,
+}
 
 /// The encoded statistics, which form the first part of a backup.
 pub(crate) struct Export {
@@ -80,8 +101,11 @@ impl Export {
         Ok(self)
     }
 
-    /// Appends a frame for each silent member, and the end marker.
-    fn finish(mut self, now_s: u64) -> io::Result<Self> {
+    /// Appends the notes, a frame for each silent member, and the end marker.
+    fn finish(mut self, notes: &Notes, now_s: u64) -> io::Result<Self> {
+        if self.frames > 0 {
+            self = self.add(NOTES_DAY, &serde_json::to_vec(notes)?)?;
+        }
         for id in self.silent.clone() {
             self.write_frame([now_s, id.0].map(u64::to_le_bytes).as_flattened())?;
         }
@@ -102,7 +126,8 @@ impl Export {
 }
 
 /// Collects the most complete summary of each node and day, in a temporary file in `data`. It waits
-/// for the newest counts, and then for silent members, each for at most `wait_max`.
+/// for the newest counts, and then for silent members, each for at most `wait_max`. `crashes` are
+/// those that this node knows of.
 ///
 /// # Errors
 /// Fails if the file can't be written, or if the node is stopping.
@@ -110,8 +135,13 @@ pub(crate) async fn export(
     traffic: &Arc<Traffic>,
     cluster: &ClusterHandle,
     data: &Path,
+    crashes: Vec<Crash>,
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
+    let notes = Notes {
+        taken_s: Timestamp::now().as_secs(),
+        crashes,
+    };
     let sharing = Sharing::new(traffic, cluster);
     let data = data.to_owned();
     let file = traffic
@@ -139,7 +169,8 @@ pub(crate) async fn export(
         export = add_best_replica(&sharing, export, replicas).await?;
     }
 
-    let finishing = traffic.run_blocking(move |_| export.finish(Timestamp::now().as_secs()));
+    let finishing =
+        traffic.run_blocking(move |_| export.finish(&notes, Timestamp::now().as_secs()));
     Ok(finishing.await??)
 }
 
@@ -213,8 +244,12 @@ pub(crate) struct Days(Vec<Frame>);
 enum Frame {
     /// An encoded daily summary.
     Day(Day, Vec<u8>),
+    Notes(Notes),
     /// A member that did not answer at this Unix time. These frames follow all summaries.
-    Silent { id: NodeId, time_s: u64 },
+    Silent {
+        id: NodeId,
+        time_s: u64,
+    },
 }
 
 impl Days {
@@ -242,9 +277,38 @@ impl Days {
         numbers.collect::<BTreeSet<_>>().len()
     }
 
+    fn notes(&self) -> Option<&Notes> {
+        self.0.iter().rev().find_map(|frame| match frame {
+            Frame::Notes(notes) => Some(notes),
+            _ => None,
+        })
+    }
+
+    /// Returns the crashes of the old cluster.
+    pub(crate) fn crashes(&self) -> &[Crash] {
+        match self.notes() {
+            Some(notes) => &notes.crashes,
+            None => &[],
+        }
+    }
+
+    /// Returns the Unix time of the backup. Without notes, that is the latest time that it knows.
+    fn taken_s(&self, members: &BTreeMap<NodeId, ClusterMember>, changed_s: u64) -> u64 {
+        if let Some(notes) = self.notes() {
+            return notes.taken_s;
+        }
+        let ends_s = self.0.iter().filter_map(|frame| match frame {
+            Frame::Day(_, summary) => Some(Summary::decode(summary, Parts::default()).ok()?.to_s),
+            _ => None,
+        });
+        let joins_s = members.values().map(|node| node.joined_at_ms / 1_000);
+        ends_s.chain(joins_s).fold(changed_s, u64::max)
+    }
+
     /// Stores the summaries in the data directory `data`, as copies from former members. The nodes
     /// of a restored cluster have new ids, so no request counts twice. `members` lists the
-    /// old cluster. For a member that did not answer, a gap marks its missing counts.
+    /// old cluster, which was last changed at the Unix time `changed_s`. Gaps mark the missing
+    /// counts of a member that did not answer, and the time since the backup.
     ///
     /// # Errors
     /// The error of the operating system.
@@ -252,11 +316,13 @@ impl Days {
         &self,
         data: &Path,
         members: &BTreeMap<NodeId, ClusterMember>,
+        changed_s: u64,
     ) -> io::Result<()> {
         let copies = open_copies(data);
         for frame in &self.0 {
             match frame {
                 Frame::Day(day, summary) => copies.store(*day, summary)?,
+                Frame::Notes(_) => {}
                 Frame::Silent { id, time_s } => {
                     if let Some(node) = members.get(id) {
                         record_gap(&copies, *id, node, 0..*time_s)?;
@@ -264,7 +330,8 @@ impl Days {
                 }
             }
         }
-        Ok(())
+        let taken_s = self.taken_s(members, changed_s);
+        restores::record(&copies, taken_s..Timestamp::now().as_secs())
     }
 }
 
@@ -320,6 +387,9 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
         node,
         requests: read_u64(&mut payload)?,
     };
+    if day == NOTES_DAY {
+        return Ok(Some(Frame::Notes(serde_json::from_slice(payload)?)));
+    }
     Ok(Some(Frame::Day(day, payload.to_vec())))
 }
 
@@ -395,14 +465,19 @@ mod tests {
             .unwrap();
         export.silent.insert(NodeId(3));
 
+        let notes = Notes {
+            taken_s: 8,
+            crashes: Vec::new(),
+        };
         let frames = vec![
             Frame::Day(day, b"summary".to_vec()),
+            Frame::Notes(notes.clone()),
             Frame::Silent {
                 id: NodeId(3),
                 time_s: 9,
             },
         ];
-        let mut file = export.finish(9).unwrap().file;
+        let mut file = export.finish(&notes, 9).unwrap().file;
         let mut bytes = Vec::new();
         file.rewind().unwrap();
         file.read_to_end(&mut bytes).unwrap();
@@ -443,5 +518,22 @@ mod tests {
         let days = open_copies(new.path()).days();
         let nodes: BTreeSet<NodeId> = days.iter().map(|day| day.node).collect();
         assert_eq!(nodes, BTreeSet::from([NodeId(3)]));
+    }
+
+    #[test]
+    fn the_gap_of_a_restore_begins_with_the_backup_or_else_with_its_last_change() {
+        let now_s = Timestamp::now().as_secs();
+        let notes = Frame::Notes(Notes {
+            taken_s: now_s - 100,
+            crashes: Vec::new(),
+        });
+        for (frames, expected_s) in [(vec![notes], now_s - 100), (Vec::new(), now_s - 500)] {
+            let data = tempfile::tempdir().unwrap();
+            Days(frames)
+                .restore(data.path(), &BTreeMap::new(), now_s - 500)
+                .unwrap();
+            let gaps = restores::read(&open_copies(data.path()), &(0..2 * now_s));
+            assert_eq!(gaps[0].from_s, expected_s);
+        }
     }
 }

@@ -5,8 +5,9 @@
 //! work grows with the cluster, so a larger cluster does it less often.
 //!
 //! Each file has a checksum. Copies arrive in any order and are replaced, which the append-only
-//! files of a node's own summaries don't allow. They take at most half of `traffic_disk`, for at
-//! most 1,024 nodes a day, and never for days after tomorrow.
+//! files of a node's own summaries don't allow. There are copies of at most 1,024 nodes a day, and
+//! none of days after tomorrow. They take at most half of `traffic_disk`. Beyond that, the oldest
+//! are *reduced* to their totals and their bill, which have no quota.
 //!
 //! A member answers for itself. Copies stand in only for silent and former members, and node ids
 //! are never reused, so nothing counts twice. A copy counts only if the query covers its whole day.
@@ -17,6 +18,7 @@
 //! copy the minutes: that multiplies their space by the number of nodes.
 
 use std::{
+    cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Write},
@@ -29,7 +31,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
-use super::store::{DAY_S, DAYS_MAX};
+use super::store::{BILLS_FOLDER, DAY_S, DAYS_MAX};
 
 /// The maximum number of nodes with copies of the same day. Members can be replaced several times a
 /// day.
@@ -74,17 +76,25 @@ pub(super) struct Copies {
 }
 
 /// The file of one copy.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct StoredDay {
     day: Day,
     bytes: u64,
+    is_reduced: bool,
+}
+
+impl StoredDay {
+    /// Of two files for the same day and node, the greater one is kept.
+    fn completeness(self) -> (u64, bool) {
+        (self.day.requests, !self.is_reduced)
+    }
 }
 
 #[derive(Default)]
 struct Index {
     /// The copies, by the number of the day and the node.
     files: BTreeMap<(u64, NodeId), StoredDay>,
-    /// Days before this one are too old, or there was no room for them.
+    /// Days before this one are too old.
     first_number: u64,
     /// When this process has last copied all days of each member, in Unix seconds.
     complete_until_s: BTreeMap<NodeId, u64>,
@@ -104,8 +114,13 @@ impl Index {
         self.files.range(same_day).count() < NODES_MAX
     }
 
-    fn bytes(&self) -> u64 {
-        self.files.values().map(|stored| stored.bytes).sum()
+    /// Returns the copies that count towards the quota, the oldest first.
+    fn unreduced(&self) -> impl Iterator<Item = &StoredDay> {
+        self.files.values().filter(|stored| !stored.is_reduced)
+    }
+
+    fn unreduced_bytes(&self) -> u64 {
+        self.unreduced().map(|stored| stored.bytes).sum()
     }
 }
 
@@ -118,24 +133,52 @@ impl Copies {
             index: Mutex::default(),
         };
 
+        for is_reduced in [false, true] {
+            copies.index_folder(is_reduced);
+        }
+        if bytes_max == 0 {
+            copies.remove_before(u64::MAX);
+        }
+        copies
+    }
+
+    fn folder_for(&self, is_reduced: bool) -> PathBuf {
+        if is_reduced {
+            self.folder.join(BILLS_FOLDER)
+        } else {
+            self.folder.clone()
+        }
+    }
+
+    fn index_folder(&self, is_reduced: bool) {
         // The folder is missing until the first copy is stored.
-        for entry in fs::read_dir(&copies.folder).into_iter().flatten().flatten() {
+        let entries = fs::read_dir(self.folder_for(is_reduced));
+        for entry in entries.into_iter().flatten().flatten() {
             let day = entry.file_name().to_str().and_then(Day::from_file_name);
             if let Some(day) = day
                 && let Ok(metadata) = entry.metadata()
             {
-                copies.insert(day, metadata.len());
-            } else {
+                self.insert(StoredDay {
+                    day,
+                    bytes: metadata.len(),
+                    is_reduced,
+                });
+            } else if entry.file_name() != BILLS_FOLDER {
                 // Remove the leftover of an interrupted write.
                 let _ = fs::remove_file(entry.path());
             }
         }
-        copies.remove_oldest();
-        copies
     }
 
+    /// The size of all files.
     pub(super) fn bytes(&self) -> u64 {
-        self.index.lock().bytes()
+        let index = self.index.lock();
+        index.files.values().map(|stored| stored.bytes).sum()
+    }
+
+    /// The part of their quota that the copies use.
+    pub(super) fn quota_bytes(&self) -> u64 {
+        self.index.lock().unreduced_bytes().min(self.bytes_max)
     }
 
     /// Returns the Unix time until which the copies of a member are known to be complete, or 0.
@@ -175,65 +218,107 @@ impl Copies {
 
     /// Stores the summary of a day. It is durable when this returns.
     pub(super) fn store(&self, day: Day, summary: &[u8]) -> io::Result<()> {
-        let name = day.file_name();
-        let record = journal::seal(name.as_bytes(), summary);
-
-        fs::create_dir_all(&self.folder)?;
-        let mut file = tempfile::NamedTempFile::new_in(&self.folder)?;
-        file.write_all(&record)?;
-        file.as_file().sync_data()?;
-        file.persist(self.folder.join(name))?;
-        fs::File::open(&self.folder)?.sync_all()?;
-
-        self.insert(day, record.len() as u64);
-        self.remove_oldest();
+        if self.bytes_max == 0 {
+            return Ok(());
+        }
+        let written = self.write(day, summary, false)?;
+        self.insert(written);
+        self.make_room();
         Ok(())
     }
 
-    /// Adds a file to the index. Of two files for the same day, the one with fewer requests is
-    /// deleted.
-    fn insert(&self, day: Day, bytes: u64) {
-        let new = StoredDay { day, bytes };
+    fn write(&self, day: Day, summary: &[u8], is_reduced: bool) -> io::Result<StoredDay> {
+        let name = day.file_name();
+        let record = journal::seal(name.as_bytes(), summary);
+
+        let folder = self.folder_for(is_reduced);
+        fs::create_dir_all(&folder)?;
+        let mut file = tempfile::NamedTempFile::new_in(&folder)?;
+        file.write_all(&record)?;
+        file.as_file().sync_data()?;
+        file.persist(folder.join(name))?;
+        fs::File::open(&folder)?.sync_all()?;
+        Ok(StoredDay {
+            day,
+            bytes: record.len() as u64,
+            is_reduced,
+        })
+    }
+
+    /// Adds a file to the index. Of two files for the same day, the less complete one is deleted.
+    fn insert(&self, new: StoredDay) {
         let mut index = self.index.lock();
-        let stored = index.files.entry((day.number, day.node)).or_insert(new);
-        if stored.day.requests < day.requests {
-            let replaced = std::mem::replace(stored, new);
-            self.remove_file(replaced.day);
-        } else if stored.day.requests > day.requests {
-            self.remove_file(day);
+        let key = (new.day.number, new.day.node);
+        let stored = index.files.entry(key).or_insert(new);
+        match stored.completeness().cmp(&new.completeness()) {
+            Ordering::Less => self.remove_file(std::mem::replace(stored, new)),
+            Ordering::Equal => *stored = new,
+            Ordering::Greater => self.remove_file(new),
         }
     }
 
-    /// Removes the days that are too old at this time.
+    /// Removes the days that are too old at this time, and makes the rest fit.
     pub(super) fn remove_expired(&self, now_s: u64) {
-        let first_retained = (now_s / DAY_S).saturating_sub(DAYS_MAX);
-        let mut index = self.index.lock();
-        index.first_number = index.first_number.max(first_retained);
-        drop(index);
-        self.remove_oldest();
+        self.remove_before((now_s / DAY_S).saturating_sub(DAYS_MAX));
+        self.make_room();
     }
 
-    /// Removes the days before the first wanted one, and then the oldest until the rest fits.
-    fn remove_oldest(&self) {
+    /// Removes the days before this one, and keeps them from being fetched again.
+    fn remove_before(&self, number: u64) {
         let mut index = self.index.lock();
-        let first_number = index.first_number;
-        let mut bytes = index.bytes();
+        index.first_number = index.first_number.max(number);
         while let Some(oldest) = index.files.first_entry()
-            && (oldest.get().day.number < first_number || bytes > self.bytes_max)
+            && oldest.get().day.number < number
         {
-            let removed = oldest.remove();
-            self.remove_file(removed.day);
-            bytes -= removed.bytes;
-            // Keep the day from being fetched again.
-            index.first_number = index.first_number.max(removed.day.number.saturating_add(1));
+            self.remove_file(oldest.remove());
         }
     }
 
-    fn remove_file(&self, day: Day) {
-        if let Err(error) = fs::remove_file(self.folder.join(day.file_name())) {
+    /// Reduces the oldest copies until the others fit.
+    fn make_room(&self) {
+        while let Some(oldest) = self.oldest_beyond_quota() {
+            if let Err(error) = self.reduce(oldest) {
+                tracing::warn!(%error, "can't make room for the statistics of other nodes");
+                return;
+            }
+        }
+    }
+
+    fn oldest_beyond_quota(&self) -> Option<StoredDay> {
+        let index = self.index.lock();
+        if index.unreduced_bytes() <= self.bytes_max {
+            return None;
+        }
+        index.unreduced().next().copied()
+    }
+
+    /// Replaces a copy by its totals and its bill. A copy that can't be decoded is deleted.
+    fn reduce(&self, full: StoredDay) -> io::Result<()> {
+        let encoded = self.load(full.day).unwrap_or_default();
+        let reduced = match Summary::decode(&encoded, Parts::BILL) {
+            Ok(bill) => Some(self.write(full.day, &bill.encode(), true)?),
+            Err(_) => None,
+        };
+
+        // Another thread may have replaced the copy meanwhile.
+        let mut index = self.index.lock();
+        let key = (full.day.number, full.day.node);
+        if index.files.get(&key) == Some(&full) {
+            match reduced {
+                Some(reduced) => index.files.insert(key, reduced),
+                None => index.files.remove(&key),
+            };
+            self.remove_file(full);
+        }
+        Ok(())
+    }
+
+    fn remove_file(&self, stored: StoredDay) {
+        let folder = self.folder_for(stored.is_reduced);
+        if let Err(error) = fs::remove_file(folder.join(stored.day.file_name())) {
             tracing::warn!(
                 %error,
-                folder = %self.folder.display(),
+                folder = %folder.display(),
                 "can't delete old statistics of another node"
             );
         }
@@ -243,8 +328,9 @@ impl Copies {
     /// again.
     pub(super) fn load(&self, day: Day) -> Option<Vec<u8>> {
         let name = day.file_name();
+        let read = |is_reduced| fs::read(self.folder_for(is_reduced).join(&name));
         // A newer copy may have replaced the file just now.
-        let record = fs::read(self.folder.join(&name)).ok()?;
+        let record = read(false).or_else(|_| read(true)).ok()?;
         match journal::open(name.as_bytes(), &record) {
             Ok(summary) => Some(summary.to_vec()),
             Err(error) => {
@@ -254,15 +340,22 @@ impl Copies {
                     "the daily statistics of another node are damaged"
                 );
                 let mut index = self.index.lock();
-                index.files.retain(|_, stored| stored.day != day);
-                drop(index);
-                self.remove_file(day);
+                let key = (day.number, day.node);
+                if index
+                    .files
+                    .get(&key)
+                    .is_some_and(|stored| stored.day == day)
+                    && let Some(damaged) = index.files.remove(&key)
+                {
+                    self.remove_file(damaged);
+                }
                 None
             }
         }
     }
 
-    /// Calls `each` with the summaries of `node` that overlap `times_s`.
+    /// Calls `each` with the summaries of `node` that overlap `times_s`. Skips the reduced
+    /// ones, unless they have these parts.
     pub(super) fn read(
         &self,
         node: NodeId,
@@ -276,7 +369,8 @@ impl Copies {
             .filter(|day| day.node == node && overlaps(*day, times_s));
         let summaries = days.filter_map(|day| Summary::decode(&self.load(day)?, parts).ok());
         for summary in summaries {
-            if summary.from_s < times_s.end && times_s.start < summary.to_s {
+            let is_in_range = summary.from_s < times_s.end && times_s.start < summary.to_s;
+            if is_in_range && !summary.lacks_details(parts) {
                 each(&summary);
             }
         }
@@ -289,7 +383,10 @@ fn overlaps(day: Day, times_s: &Range<u64>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use traffic::{Counts, Record};
+
     use super::*;
+    use crate::traffic::store::summarize_day;
 
     const TODAY: u64 = 20_000;
     const NOW_S: u64 = TODAY * DAY_S;
@@ -325,21 +422,48 @@ mod tests {
     }
 
     #[test]
-    fn days_that_are_too_old_or_do_not_fit_are_not_fetched_again() {
+    fn days_that_are_too_old_are_deleted_and_not_fetched_again() {
         let folder = tempfile::tempdir().unwrap();
-        let copies = Copies::open(folder.path().to_owned(), 3_500);
-        copies.remove_expired(NOW_S);
-        assert!(
-            copies.lacks(day(DAYS_MAX, 1), NOW_S) && !copies.lacks(day(DAYS_MAX + 1, 1), NOW_S)
-        );
-        for days_ago in 0..4 {
-            copies.store(day(days_ago, 1), &[0; 1_000]).unwrap();
+        let copies = Copies::open(folder.path().to_owned(), 1 << 20);
+        for days_ago in [DAYS_MAX, DAYS_MAX + 1] {
+            copies.store(day(days_ago, 1), b"summary").unwrap();
         }
-        assert_eq!(copies.days(), [day(2, 1), day(1, 1), day(0, 1)]);
-        assert!(!copies.lacks(day(3, 1), NOW_S) && !copies.lacks(day(4, 1), NOW_S));
-        let later = Copies::open(folder.path().to_owned(), 3_500);
-        later.remove_expired(NOW_S + DAYS_MAX * DAY_S);
-        assert_eq!(later.days(), [day(0, 1)]);
+        copies.remove_expired(NOW_S);
+        assert_eq!(copies.days(), [day(DAYS_MAX, 1)]);
+        assert!(copies.lacks(day(DAYS_MAX, 2), NOW_S));
+        assert!(!copies.lacks(day(DAYS_MAX + 1, 2), NOW_S));
+    }
+
+    #[test]
+    fn days_that_do_not_fit_keep_their_bills() {
+        let mut counts = Counts::default();
+        let consumer = counts.consumer_id("acme");
+        counts.count(&Record {
+            consumer,
+            ..Record::default()
+        });
+        let encode = |day: Day| {
+            let times_s = day.number * DAY_S..(day.number + 1) * DAY_S;
+            summarize_day(&counts, times_s).encode()
+        };
+
+        let folder = tempfile::tempdir().unwrap();
+        let room_for_one = encode(day(0, 1)).len() as u64 * 3 / 2;
+        let open = || Copies::open(folder.path().to_owned(), room_for_one);
+        let days = [3, 1, 0, 2].map(|days_ago| day(days_ago, 1));
+        for day in days {
+            open().store(day, &encode(day)).unwrap();
+        }
+
+        let copies = open();
+        let sum = |parts| {
+            let mut sum = Counts::default();
+            copies.read(NodeId(2), &(0..2 * NOW_S), parts, &mut |day| sum.add(day));
+            sum
+        };
+        assert_eq!(sum(Parts::BILL).bill.rows()[0].counts.admitted, 4);
+        assert_eq!(sum(Parts::ROUTES).totals().stats.tally.requests, 1);
+        assert!(days.iter().all(|day| !copies.lacks(*day, NOW_S)));
     }
 
     #[test]
@@ -361,13 +485,14 @@ mod tests {
         );
 
         for id in 0..NODES_MAX as u64 {
-            copies.insert(
-                Day {
+            copies.insert(StoredDay {
+                day: Day {
                     node: NodeId(id),
                     ..day(0, 1)
                 },
-                1,
-            )
+                bytes: 1,
+                is_reduced: false,
+            });
         }
         assert!(!copies.lacks(
             Day {

@@ -13,7 +13,7 @@ use traffic::{Counts, Parts, Summary};
 use super::{
     Traffic,
     copies::{Copies, Day},
-    store::{DAY_PARTS, DAY_S, DAYS_MAX},
+    store::{DAY_S, DAYS_MAX, summarize_day},
 };
 use crate::cluster::clocks::Clocks;
 
@@ -56,14 +56,22 @@ pub(super) fn record_gap(
             .filter(|day| day.number == number)
             .and_then(|day| copies.load(day))
             .and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
-        let from_s = (number * DAY_S).max(start_s.min(times_s.end));
-        let mut summary = stored.unwrap_or_else(|| {
-            Counts::default().summary(Timestamp::range_from_secs(from_s..from_s), DAY_PARTS)
-        });
-        summary.gap_from_s.get_or_insert(summary.to_s);
+        let mut gap_from_s = (number * DAY_S).max(start_s.min(times_s.end));
+        let mut from_s = gap_from_s;
         // Extend the summary to the end of the day, or on the last day to the end of the gap.
-        let end_s = ((number + 1) * DAY_S).min(times_s.end + 1);
-        summary.to_s = summary.to_s.max(end_s);
+        let mut to_s = ((number + 1) * DAY_S).min(times_s.end + 1);
+        let mut counts = Counts::default();
+        if let Some(stored) = &stored {
+            counts.add(stored);
+            // A copy ends with its last request, but may be known to be complete for longer.
+            gap_from_s = stored.gap_from_s.unwrap_or(stored.to_s.max(gap_from_s));
+            from_s = stored.from_s;
+            to_s = to_s.max(stored.to_s);
+        }
+
+        let mut summary = summarize_day(&counts, from_s..gap_from_s);
+        summary.gap_from_s = Some(gap_from_s);
+        summary.to_s = to_s;
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;
 
@@ -130,6 +138,24 @@ mod tests {
             days.push(day.gap_from_s);
         });
         assert_eq!(days, [Some(11 * DAY_S + 30), Some(12 * DAY_S)]);
+    }
+
+    #[test]
+    fn the_gap_of_a_node_that_was_idle_since_its_copy_begins_when_it_was_last_asked() {
+        let folder = tempfile::tempdir().unwrap();
+        let node = NodeId(7);
+        let copies = Copies::open(folder.path().to_owned(), 1 << 20);
+        let day = Day {
+            number: 11,
+            node,
+            requests: 1,
+        };
+        copies.store(day, &first_minute(11).encode()).unwrap();
+        let times_s = 11 * DAY_S + 5_000..11 * DAY_S + 6_000;
+        record_gap(&copies, node, &ClusterMember::default(), times_s).unwrap();
+
+        let marked = Summary::decode(&copies.load(day).unwrap(), Parts::ALL).unwrap();
+        assert_eq!(marked.gap_from_s, Some(11 * DAY_S + 5_000));
     }
 
     #[test]

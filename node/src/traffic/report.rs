@@ -5,7 +5,6 @@
 //! series. For a node that does not answer, the local *copies* of its daily summaries stand in.
 
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -14,12 +13,16 @@ use std::{
 
 use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use model::{NodeId, Visibility};
+use model::{Kind, NodeId, Visibility};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use traffic::{By, Counts, Parts, Query, Summary};
 
-use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
+use super::{
+    DAY_S, MINUTE_S, STEP_S, Traffic,
+    range::{SummaryRange, parts_to_read, restrict},
+    restores::NO_NODE,
+};
 use crate::cluster::{
     handle::ClusterHandle,
     queries::{Answers, PeerQuery},
@@ -31,6 +34,10 @@ const INSTALL_LOOKBACK_S: u64 = 60 * DAY_S;
 const RANGE_PER_TIMEOUT_SECOND_S: u64 = 100 * DAY_S;
 /// The maximum query timeout, in seconds.
 const QUERY_TIMEOUT_MAX_S: u64 = 5;
+/// A bill gets 1 s more for each this many consumers.
+const CONSUMERS_PER_TIMEOUT_SECOND: usize = 10_000;
+/// The maximum additional time for a bill, in seconds.
+const BILL_TIMEOUT_MAX_S: u64 = 12;
 /// The maximum number of sums in a query.
 const SUMS_MAX: usize = 8;
 /// The maximum number of steps of minutes or hours in a query.
@@ -84,14 +91,20 @@ impl TrafficQuery {
             .chain(self.steps.iter().map(|steps| &steps.times_s))
     }
 
-    fn time_limit(&self) -> Duration {
+    /// Returns how long a member may take, if the config has this many consumers.
+    fn time_limit(&self, consumers: usize) -> Duration {
         let longest_s = self
             .times()
             .map(|times_s| times_s.end.saturating_sub(times_s.start))
             .max()
             .unwrap_or_default();
         let timeout_s = 1 + longest_s / RANGE_PER_TIMEOUT_SECOND_S;
-        Duration::from_secs(timeout_s.min(QUERY_TIMEOUT_MAX_S))
+        let bill_s = if self.sums.iter().any(SummaryRange::is_for_bill) {
+            1 + (consumers / CONSUMERS_PER_TIMEOUT_SECOND) as u64
+        } else {
+            0
+        };
+        Duration::from_secs(timeout_s.min(QUERY_TIMEOUT_MAX_S) + bill_s.min(BILL_TIMEOUT_MAX_S))
     }
 }
 
@@ -136,80 +149,6 @@ impl StepFilter {
             ..Query::new(By::Node)
         }
     }
-}
-
-/// A time range in Unix seconds, and the summary parts to return.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SummaryRange {
-    times_s: Range<u64>,
-    parts: Parts,
-    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
-    visibility: Visibility,
-    /// Summaries that begin before this Unix time don't count.
-    #[serde(default)]
-    visible_from_s: u64,
-    /// For members that don't answer, also count days that only partly overlap the range.
-    #[serde(skip)]
-    has_overlapping_days: bool,
-}
-
-impl SummaryRange {
-    pub(crate) fn new(times_s: Range<u64>, parts: Parts) -> Self {
-        Self {
-            times_s,
-            parts,
-            visibility: Visibility::ALL,
-            visible_from_s: 0,
-            has_overlapping_days: false,
-        }
-    }
-
-    /// Counts only the requests of the visible routes, since the start of their team.
-    pub(crate) fn within(self, visibility: &Visibility, cluster: &ClusterHandle) -> Self {
-        let visible_from_s = cluster
-            .consensus
-            .cluster()
-            .borrow()
-            .visible_from_s(visibility);
-        // A range that begins at the start is read from shorter summaries, so fewer are hidden.
-        let Range { start, end } = self.times_s;
-        Self {
-            times_s: start.max(visible_from_s.min(end.saturating_sub(1)))..end,
-            visibility: visibility.clone(),
-            visible_from_s,
-            ..self
-        }
-    }
-
-    /// Includes partly overlapping days, for queries where overcounting is safer than
-    /// undercounting.
-    pub(crate) fn with_overlapping_days(self) -> Self {
-        Self {
-            has_overlapping_days: true,
-            ..self
-        }
-    }
-}
-
-/// Returns the parts that [`restrict`] needs in order to return `parts`.
-fn parts_to_read(parts: Parts, visibility: &Visibility) -> Parts {
-    if visibility.is_all() {
-        return parts;
-    }
-    Parts {
-        routes: true,
-        targets: true,
-        ..parts
-    }
-}
-
-/// Returns a stored summary with only the requests of the visible routes. This comes before
-/// any sum, so that other routes affect neither the totals nor the limits of rows.
-fn restrict<'s>(summary: &'s Summary, parts: Parts, visibility: &Visibility) -> Cow<'s, Summary> {
-    if visibility.is_all() {
-        return Cow::Borrowed(summary);
-    }
-    Cow::Owned(summary.select_routes(parts, |route| visibility.includes(route)))
 }
 
 impl Steps {
@@ -295,18 +234,15 @@ impl Traffic {
     fn summarize(&self, range: &SummaryRange) -> Option<Summary> {
         let mut counts = Counts::default();
         let mut first_s = None::<u64>;
-        let stored_parts = parts_to_read(range.parts, &range.visibility);
-        self.read(DAY_S, &range.times_s, stored_parts, &mut |stored| {
+        self.read(DAY_S, &range.times_s, range.stored_parts(), &mut |stored| {
             if stored.from_s < range.visible_from_s {
                 return;
             }
             first_s = Some(first_s.unwrap_or(u64::MAX).min(stored.from_s));
-            counts.add(&restrict(stored, range.parts, &range.visibility));
+            range.add(stored, &mut counts);
         });
 
-        let from_s = first_s?;
-        let period = Timestamp::range_from_secs(from_s..range.times_s.end.max(from_s));
-        Some(counts.summary(period, range.parts))
+        Some(range.summarize(&counts, first_s?))
     }
 
     /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
@@ -317,7 +253,7 @@ impl Traffic {
         } = answers;
         let mut by_node = BTreeMap::new();
         for (id, answer) in answers {
-            match decode_answer(&answer) {
+            match decode_answer(query, &answer) {
                 Some(received) => {
                     by_node.insert(id, received);
                 }
@@ -330,7 +266,7 @@ impl Traffic {
             .times()
             .flat_map(|times_s| self.copies.nodes(times_s))
             .collect();
-        absent.retain(|id| !by_node.contains_key(id));
+        absent.retain(|id| *id != NO_NODE && !by_node.contains_key(id));
 
         // The copies share one size limit. Nodes beyond it are only marked as incomplete.
         let mut bytes = 0;
@@ -360,19 +296,22 @@ impl Traffic {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
-            let stored_parts = parts_to_read(range.parts, &range.visibility);
             self.copies
-                .read(node, &range.times_s, stored_parts, &mut |day| {
+                .read(node, &range.times_s, range.stored_parts(), &mut |day| {
                     let is_counted = day.from_s >= range.visible_from_s
                         && (range.has_overlapping_days || is_within(day, &range.times_s));
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
-                        counts.add(&restrict(day, range.parts, &range.visibility));
+                        range.add(day, &mut counts);
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
-                    is_partial |= !is_counted || range.parts.sampled || day.has_gap;
-                    received.gap_from_s = received.gap_from_s.or(day.gap_from_s);
+                    is_partial |= !is_counted || range.parts.sampled;
+                    let is_in_range = |gap_from_s: u64| gap_from_s < range.times_s.end;
+                    if day.has_gap && day.gap_from_s.is_none_or(is_in_range) {
+                        is_partial = true;
+                        received.gap_from_s = received.gap_from_s.or(day.gap_from_s);
+                    }
                     if !day.node_name.is_empty() {
                         received.name.clone_from(&day.node_name);
                     }
@@ -381,10 +320,7 @@ impl Traffic {
             // `Received::is_partial` describes only the first sum.
             let is_first_range = received.sums.is_empty();
             received.is_partial |= is_partial && is_first_range;
-            let sum = first_s.map(|from_s| {
-                let period = Timestamp::range_from_secs(from_s..range.times_s.end);
-                counts.summary(period, range.parts)
-            });
+            let sum = first_s.map(|from_s| range.summarize(&counts, from_s));
             received.sums.push(sum);
         }
 
@@ -435,7 +371,9 @@ pub(crate) async fn ask(
     silent: &[NodeId],
 ) -> Answers<Received> {
     let _permit = OPEN_QUERIES.acquire().await;
-    let answers = cluster.ask_except(&query, query.time_limit(), silent).await;
+    let consumers = cluster.consensus.config().borrow().count(Kind::Consumer);
+    let time_limit = query.time_limit(consumers);
+    let answers = cluster.ask_except(&query, time_limit, silent).await;
 
     let all_members = answers
         .answers
@@ -485,30 +423,31 @@ pub(crate) fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Coun
     counts
 }
 
-/// Decodes an answer. Returns `None` if it is invalid or too large.
-fn decode_answer(answer: &TrafficAnswer) -> Option<Received> {
+/// Decodes the answer to a query. Returns `None` if it is invalid or too large.
+fn decode_answer(query: &TrafficQuery, answer: &TrafficAnswer) -> Option<Received> {
     if answer.sums.len() > SUMS_MAX {
         return None;
     }
 
     let mut bytes_left = UNPACKED_BYTES_MAX;
-    let mut decode = |text: &str| {
+    let mut decode = |text: &str, bill: bool| {
         let encoded = STANDARD.decode(text).ok()?;
-        let summary = Summary::decode(&encoded, Parts::ALL).ok()?;
+        let summary = Summary::decode(&encoded, Parts { bill, ..Parts::ALL }).ok()?;
         bytes_left = bytes_left.checked_sub(size_of::<Summary>() + summary.bytes())?;
         Some(summary)
     };
 
     let mut received = Received::default();
-    for sum in &answer.sums {
+    for (index, sum) in answer.sums.iter().enumerate() {
+        let is_for_bill = query.sums.get(index).is_some_and(SummaryRange::is_for_bill);
         let summary = match sum {
-            Some(text) => Some(decode(text)?),
+            Some(text) => Some(decode(text, is_for_bill)?),
             None => None,
         };
         received.sums.push(summary);
     }
     for text in &answer.steps {
-        received.steps.push(decode(text)?);
+        received.steps.push(decode(text, false)?);
     }
     Some(received)
 }
@@ -531,11 +470,11 @@ pub(crate) async fn installed_at(
 #[cfg(test)]
 mod tests {
     use base::clock::Timestamp;
-    use model::Name;
-    use traffic::{NONE, Record, TargetResponse};
+    use model::{Name, cluster::ClusterMember};
+    use traffic::{Bill, BillQuery, NONE, Record, TargetResponse};
 
     use super::*;
-    use crate::traffic::copies::Day;
+    use crate::traffic::{copies::Day, former::record_gap};
 
     #[test]
     fn copies_answer_for_whole_days_and_say_if_requests_are_missing() {
@@ -602,7 +541,8 @@ mod tests {
             steps: vec![megabyte.clone(); steps],
         };
         assert!(megabyte.len() < 40_000, "{}", megabyte.len());
-        assert!(decode_answer(&answer(2)).is_some() && decode_answer(&answer(400)).is_none());
+        let is_decoded = |steps| decode_answer(&TrafficQuery::default(), &answer(steps)).is_some();
+        assert!(is_decoded(2) && !is_decoded(400));
     }
 
     #[test]
@@ -687,5 +627,59 @@ mod tests {
         });
         let requests: Vec<u64> = summaries.iter().map(Summary::requests).collect();
         assert_eq!(requests, [1]);
+    }
+
+    fn bill_query(times_s: Range<u64>) -> TrafficQuery {
+        TrafficQuery {
+            sums: vec![SummaryRange::for_bill(times_s, BillQuery::ALL)],
+            steps: None,
+        }
+    }
+
+    #[test]
+    fn a_node_of_version_0_4_0_can_answer_the_query_for_a_bill() {
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        let minute = summary_of(&["orders"], 0..60, Parts::ALL);
+        traffic.store.add_minute(&minute);
+
+        let query = bill_query(0..60);
+        let groups_in_answer_to = |sent: &TrafficQuery| {
+            let received = decode_answer(&query, &traffic.answer(sent)).unwrap();
+            let mut bill = Bill::default();
+            bill.add(received.sums[0].as_ref().unwrap(), &BillQuery::ALL, |_| {
+                true
+            });
+            bill.rows()[0].groups.to_owned()
+        };
+        let mut sent = serde_json::to_value(&query).unwrap();
+        let as_sent = serde_json::from_value(sent.clone()).unwrap();
+        assert_eq!(groups_in_answer_to(&as_sent), NONE);
+
+        sent["sums"][0].as_object_mut().unwrap().remove("bill");
+        let without_new_fields = serde_json::from_value(sent).unwrap();
+        assert_eq!(groups_in_answer_to(&without_new_fields), traffic::UNKNOWN);
+    }
+
+    #[test]
+    fn a_gap_that_begins_after_a_period_is_no_gap_of_that_period() {
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        let node = NodeId(7);
+        let day = Day {
+            number: 0,
+            node,
+            requests: 1,
+        };
+        let summary = summary_of(&["orders"], 0..DAY_S, Parts::ALL);
+        traffic.copies.store(day, &summary.encode()).unwrap();
+        let member = ClusterMember::default();
+        record_gap(&traffic.copies, node, &member, 0..DAY_S + 5).unwrap();
+
+        let is_partial = |end_s| {
+            let received = traffic.answer_from_copies(node, &bill_query(0..end_s));
+            received.is_partial
+        };
+        assert!(!is_partial(DAY_S) && is_partial(2 * DAY_S));
     }
 }

@@ -3,8 +3,9 @@
 //!
 //! A node fetches the days that it lacks at intervals, and when a member comes or goes. A member
 //! offers its own days, and its copies of former members. A copy with more requests replaces an
-//! older one. Before a node stops or is removed, it waits at most 3 s for the others to copy its
-//! days.
+//! older one. Each node also copies the next member more often, so that even a large cluster loses
+//! at most the last minute of a node. Before a node stops or is removed, it waits at most 3 s for
+//! the others to copy its days.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -19,7 +20,7 @@ use traffic::{Parts, Summary};
 use super::{
     Traffic,
     copies::Day,
-    store::{DAY_PARTS, DAY_S},
+    store::{DAY_PARTS, DAY_S, summarize_day},
 };
 use crate::cluster::{
     handle::{ClusterHandle, Membership, others},
@@ -32,6 +33,8 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_secs(30);
 /// The shortest time between two rounds, and the backoff after a member did not answer.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
 const INTERVAL_MAX: Duration = Duration::from_secs(3_600);
+/// The time between two copies of the member with the next id.
+const NEXT_MEMBER_INTERVAL: Duration = Duration::from_secs(45);
 /// The delay after startup or a membership change. Until the others know of the change, they would
 /// reject this node's calls and log them as unauthenticated.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
@@ -97,14 +100,15 @@ impl Traffic {
         if day.node != me {
             return self.copies.load(day);
         }
-        let mut summary = self.own_day(day.number, DAY_PARTS)?;
+        let mut summary = self.own_day(day.number)?;
         name.clone_into(&mut summary.node_name);
         Some(summary.encode())
     }
 
     fn requests_on(&self, day_number: u64) -> u64 {
-        self.own_day(day_number, Parts::default())
-            .map_or(0, |day| day.requests())
+        let start_s = day_number * DAY_S;
+        let (counts, _) = self.sum(&(start_s..start_s + DAY_S), Parts::default());
+        counts.totals().stats.tally.requests
     }
 
     fn requests_today(&self) -> u64 {
@@ -113,14 +117,13 @@ impl Traffic {
 
     /// Adds up this node's traffic of a day, up to now. `None` if it has no statistics for that
     /// day.
-    fn own_day(&self, day_number: u64, parts: Parts) -> Option<Summary> {
+    fn own_day(&self, day_number: u64) -> Option<Summary> {
         let start_s = day_number.checked_mul(DAY_S)?;
         let end_s = start_s.checked_add(DAY_S)?;
-        let (counts, from_s) = self.sum(&(start_s..end_s), parts);
+        let (counts, from_s) = self.sum(&(start_s..end_s), DAY_PARTS);
 
         let to_s = end_s.min(Timestamp::now().as_secs() + 1);
-        let period = Timestamp::range_from_secs(from_s?..to_s);
-        Some(counts.summary(period, parts))
+        Some(summarize_day(&counts, from_s?..to_s))
     }
 
     /// Stores a day that another node has sent.
@@ -188,7 +191,7 @@ impl<'a> Sharing<'a> {
 
     /// Fetches the days that a member has and this node lacks, the newest first.
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
-        let asked_s = Timestamp::now().as_secs();
+        let complete_until = Timestamp::now() - COLLECTION_DELAY;
         let mut days = self.ask(id, ListDays).await?;
         // Only accept a member's own summaries and the summaries of former members.
         let third_parties = self.others(id);
@@ -207,7 +210,9 @@ impl<'a> Sharing<'a> {
                     .await??;
             }
         }
-        self.traffic.copies.set_complete_until(id, asked_s);
+        self.traffic
+            .copies
+            .set_complete_until(id, complete_until.as_secs());
         Ok(())
     }
 
@@ -240,6 +245,28 @@ impl<'a> Sharing<'a> {
         }
     }
 
+    /// Keeps copying the days of all other members.
+    async fn follow_all_members(&self) {
+        loop {
+            tokio::time::sleep(SETTLE_DELAY).await;
+            self.run_round().await;
+        }
+    }
+
+    /// Keeps copying the days of the next member. A round logs it if that member does not answer.
+    async fn follow_next_member(&self) {
+        let me = self.cluster.identity.node_id;
+        loop {
+            tokio::time::sleep(NEXT_MEMBER_INTERVAL).await;
+            let cluster_state = self.cluster.consensus.cluster().borrow().clone();
+            let mut running = self.others(me);
+            running.retain(|id| !cluster_state.is_stopped(*id));
+            if let Some(id) = next_member(me, &running) {
+                let _ = self.copy_from(id).await;
+            }
+        }
+    }
+
     /// Copies the days of all other members, and waits until it is time for the next round.
     async fn run_round(&self) {
         let me = self.cluster.identity.node_id;
@@ -261,6 +288,11 @@ impl<'a> Sharing<'a> {
             cluster_state.wait_for(|cluster_state| others(cluster_state, me) != members);
         let _ = tokio::time::timeout(delay, members_changed).await;
     }
+}
+
+/// Returns the member that follows `me` in the ring of ids.
+fn next_member(me: NodeId, others: &[NodeId]) -> Option<NodeId> {
+    others.iter().copied().min_by_key(|id| (*id < me, *id))
 }
 
 /// The handles of the responders.
@@ -343,8 +375,24 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, cluster: &Clus
 
 /// Copies the other members' daily summaries at intervals, and after each membership change.
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, cluster: Arc<ClusterHandle>) {
-    loop {
-        tokio::time::sleep(SETTLE_DELAY).await;
-        Sharing::new(&traffic, &cluster).run_round().await;
+    let sharing = Sharing::new(&traffic, &cluster);
+    // Boxed, because the futures are large.
+    let all = Box::pin(sharing.follow_all_members());
+    let next = Box::pin(sharing.follow_next_member());
+    tokio::join!(all, next);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_member_is_the_next_one_of_another() {
+        let members = [2, 5, 9].map(NodeId);
+        let next = members.map(|me| {
+            let others: Vec<NodeId> = members.into_iter().filter(|id| *id != me).collect();
+            next_member(me, &others).unwrap()
+        });
+        assert_eq!(next, [5, 9, 2].map(NodeId));
     }
 }

@@ -1,7 +1,10 @@
 //! The traffic summaries on the disk, in three series: minutes, hours and days. When an hour or a
 //! day has ended, it is *closed*: its summary is added up from the next shorter series.
+//!
+//! A fourth series has only the bill of each day. It has its own archive without a quota, so it is
+//! never deleted for room.
 
-use std::{ops::Range, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use journal::{Archive, Series, SystemFiles};
@@ -19,26 +22,37 @@ pub(super) const DAY_PARTS: Parts = Parts {
     sampled: false,
     ..Parts::ALL
 };
+/// The name of the folders with summaries that have only totals and a bill.
+pub(super) const BILLS_FOLDER: &str = "bills";
 /// How far out of order a summary may be, after the clock was set back a little.
 const OUT_OF_ORDER_MAX_S: u64 = 2 * MINUTE_S;
 
 /// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes
-/// are deleted first, then the oldest hours.
-const LENGTHS_S: [u64; 3] = [MINUTE_S, HOUR_S, DAY_S];
-const SERIES: [Series; 3] = [
+/// are deleted first, then the oldest hours, but none that the next series has not added up yet.
+const LENGTHS_S: [u64; 4] = [MINUTE_S, HOUR_S, DAY_S, DAY_S];
+const SERIES: [Series; 4] = [
     Series {
         name: "minutes",
         retention: Duration::from_secs(7 * DAY_S),
+        retention_min: Duration::from_secs(2 * HOUR_S),
         lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
     Series {
         name: "hours",
         retention: Duration::from_secs(60 * DAY_S),
+        retention_min: Duration::from_secs(2 * DAY_S),
         lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
     Series {
         name: "days",
         retention: Duration::from_secs(DAYS_MAX * DAY_S),
+        retention_min: Duration::from_secs(2 * DAY_S),
+        lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
+    },
+    Series {
+        name: BILLS_FOLDER,
+        retention: Duration::from_secs(DAYS_MAX * DAY_S),
+        retention_min: Duration::from_secs(DAYS_MAX * DAY_S),
         lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
 ];
@@ -47,55 +61,82 @@ const SERIES: [Series; 3] = [
 const MINUTES: usize = 0;
 const HOURS: usize = 1;
 const DAYS: usize = 2;
+const BILLS: usize = 3;
 
 /// How many hours are scanned for missing summaries after a start.
 const OPEN_HOURS_MAX: u64 = 7 * 24;
 /// How many days are scanned for missing summaries after a start.
 const OPEN_DAYS_MAX: u64 = 60;
 
+/// Returns the summary of a day for other nodes. If the counts come from a stored bill, it has only
+/// that, because empty parts would say that no route had requests.
+pub(super) fn summarize_day(counts: &Counts, times_s: Range<u64>) -> Summary {
+    let has_requests = counts.totals().stats.tally.requests > 0;
+    let parts = if has_requests && counts.routes().next().is_none() {
+        Parts::BILL
+    } else {
+        DAY_PARTS
+    };
+    counts.summary(Timestamp::range_from_secs(times_s), parts)
+}
+
 /// The summaries on disk. Empty if there is no disk quota, or if the disk failed at startup.
+#[derive(Default)]
 pub(super) struct Store {
+    /// The minutes, hours and days.
     archive: Option<Mutex<Archive>>,
+    bills: Option<Mutex<Archive>>,
     /// The cached result of [`Store::days`]. Storing another day invalidates it.
     days: Mutex<Option<Vec<(u64, u64)>>>,
+}
+
+fn open_archive(folder: &Path, series: &[Series], bytes_max: u64) -> Option<Mutex<Archive>> {
+    let opened = Archive::open(Arc::new(SystemFiles), folder, series, bytes_max);
+    let archive = opened.inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "can't read the stored traffic statistics; new ones are not stored"
+        );
+    });
+    archive.ok().map(Mutex::new)
 }
 
 impl Store {
     pub(super) fn open(folder: &Path, bytes_max: u64) -> Self {
         if bytes_max == 0 {
-            return Self {
-                archive: None,
-                days: Mutex::default(),
-            };
+            return Self::default();
         }
-
-        let opened = Archive::open(Arc::new(SystemFiles), folder, &SERIES, bytes_max);
-        let archive = opened.inspect_err(|error| {
-            tracing::warn!(
-                %error,
-                "can't read the stored traffic statistics; new ones are not stored"
-            );
-        });
+        let (limited, bills) = SERIES.split_at(BILLS);
         Self {
-            archive: archive.ok().map(Mutex::new),
+            archive: open_archive(folder, limited, bytes_max),
+            bills: open_archive(folder, bills, u64::MAX),
             days: Mutex::default(),
         }
     }
 
-    /// Locks the archive. Returns `None` if nothing is stored.
-    fn archive(&self) -> Option<MutexGuard<'_, Archive>> {
-        self.archive.as_ref().map(|archive| archive.lock())
+    /// Locks the archive of a series, and also returns the index of the series in that archive.
+    /// Returns `None` if nothing is stored.
+    fn lock_series(&self, series: usize) -> Option<(MutexGuard<'_, Archive>, usize)> {
+        match series {
+            BILLS => Some((self.bills.as_ref()?.lock(), 0)),
+            _ => Some((self.archive.as_ref()?.lock(), series)),
+        }
+    }
+
+    fn archives(&self) -> impl Iterator<Item = &Mutex<Archive>> {
+        self.archive.iter().chain(&self.bills)
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.archive().map_or(0, |archive| archive.bytes())
+        self.archives().map(|archive| archive.lock().bytes()).sum()
     }
 
-    /// Sets the disk quota of the summaries.
+    /// Sets the disk quota of the minutes, hours and days.
     pub(super) fn set_bytes_max(&self, bytes_max: u64) {
         let result = self
-            .archive()
-            .map(|mut archive| archive.set_bytes_max(bytes_max));
+            .archive
+            .as_ref()
+            .map(|archive| archive.lock().set_bytes_max(bytes_max));
         if let Some(Err(error)) = result {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
@@ -108,12 +149,14 @@ impl Store {
     }
 
     fn read_days(&self) -> Vec<(u64, u64)> {
-        let mut days = Vec::new();
+        let mut days = BTreeMap::new();
         let parts = Parts::default();
-        self.read_series(DAYS, 0..u64::MAX, parts, &mut |time_s, summary| {
-            days.push((time_s / DAY_S, summary.requests()));
-        });
-        days
+        for series in [DAYS, BILLS] {
+            self.read_series(series, 0..u64::MAX, parts, &mut |time_s, summary| {
+                days.insert(time_s / DAY_S, summary.requests());
+            });
+        }
+        days.into_iter().collect()
     }
 
     /// Stores the summary of a minute.
@@ -124,21 +167,21 @@ impl Store {
     /// Deletes the summaries that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
         let now = Timestamp::from_secs(now_s);
-        let result = self
-            .archive()
-            .map(|mut archive| archive.remove_expired(now));
-        if let Some(Err(error)) = result {
-            tracing::warn!(%error, "can't delete old traffic statistics");
+        for archive in self.archives() {
+            let result = archive.lock().remove_expired(now);
+            if let Err(error) = result {
+                tracing::warn!(%error, "can't delete old traffic statistics");
+            }
         }
         *self.days.lock() = None;
     }
 
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
-        let Some(mut archive) = self.archive() else {
+        let Some((mut archive, index)) = self.lock_series(series) else {
             return;
         };
         let time = Timestamp::from_secs(time_s);
-        if let Err(error) = archive.append(series, time, &summary.encode()) {
+        if let Err(error) = archive.append(index, time, &summary.encode()) {
             tracing::warn!(
                 %error,
                 series = SERIES[series].name,
@@ -151,6 +194,8 @@ impl Store {
     pub(super) fn close_hours(&self, now_s: u64) {
         self.close_ended(HOURS, OPEN_HOURS_MAX, now_s);
         self.close_ended(DAYS, OPEN_DAYS_MAX, now_s);
+        // This includes all days that an earlier release has stored.
+        self.close_ended(BILLS, DAYS_MAX, now_s);
     }
 
     /// Closes up to `periods_max` periods that follow the newest summary of a series, in order.
@@ -169,27 +214,21 @@ impl Store {
         }
     }
 
-    /// Adds up the shorter summaries of an hour or a day.
+    /// Adds up the summaries that the previous series has for an hour or a day.
     fn close(&self, series: usize, times_s: Range<u64>) {
+        let parts = match series {
+            DAYS => DAY_PARTS,
+            BILLS => Parts::BILL,
+            _ => Parts::ALL,
+        };
         let mut counts = Counts::default();
         let mut from_s = None;
-        let shorter_series = series - 1;
-        self.read_series(
-            shorter_series,
-            times_s.clone(),
-            Parts::ALL,
-            &mut |_, summary| {
-                from_s.get_or_insert(summary.from_s);
-                counts.add(summary);
-            },
-        );
+        self.read_series(series - 1, times_s.clone(), parts, &mut |_, summary| {
+            from_s.get_or_insert(summary.from_s);
+            counts.add(summary);
+        });
 
         let Some(from_s) = from_s else { return };
-        let parts = if series == DAYS {
-            DAY_PARTS
-        } else {
-            Parts::ALL
-        };
         let period = Timestamp::range_from_secs(from_s..times_s.end);
         self.append(series, times_s.start, &counts.summary(period, parts));
         if series == DAYS {
@@ -205,10 +244,10 @@ impl Store {
 
     /// Calls `each` with the time and the bytes of each record. Errors are logged and skipped.
     fn read_records(&self, series: usize, times_s: Range<u64>, each: &mut dyn FnMut(u64, &[u8])) {
-        let Some(archive) = self.archive() else {
+        let Some((archive, index)) = self.lock_series(series) else {
             return;
         };
-        let selected = archive.select(series, Timestamp::range_from_secs(times_s));
+        let selected = archive.select(index, Timestamp::range_from_secs(times_s));
         // The archive is not locked while its files are read.
         drop(archive);
 
@@ -253,11 +292,12 @@ impl Store {
         };
 
         // Cover the range with days, then the remaining gaps with hours, and the rest with minutes.
+        // A bill stands in for a day that was deleted for room.
         let first_minute_s = times_s.start / MINUTE_S * MINUTE_S;
         let full_range = first_minute_s..times_s.end;
         let mut gaps = vec![full_range];
-        for series in [DAYS, HOURS, MINUTES] {
-            if LENGTHS_S[series] > length_max_s {
+        for series in [DAYS, BILLS, HOURS, MINUTES] {
+            if LENGTHS_S[series] > length_max_s || (series == BILLS && !parts.bill) {
                 continue;
             }
             for gap in std::mem::take(&mut gaps) {
@@ -417,5 +457,72 @@ mod tests {
         add(&store, 0..30);
         add(&store, 20..50);
         assert_eq!(requests(&store, 0..50), (6, 6));
+    }
+
+    /// Stores a minute with a request of `acme`, and closes the hours that have ended with it.
+    fn add_billed(store: &Store, from_s: u64) {
+        let mut counts = Counts::default();
+        let record = Record {
+            route: counts.route_id("orders"),
+            consumer: counts.consumer_id("acme"),
+            groups: counts.key_id("paid"),
+            ..Record::default()
+        };
+        counts.count(&record);
+        let to_s = from_s + MINUTE_S;
+        store.add_minute(&counts.summary(Timestamp::range_from_secs(from_s..to_s), Parts::ALL));
+        if to_s.is_multiple_of(HOUR_S) {
+            store.close_hours(to_s);
+        }
+    }
+
+    /// Returns the groups and the admitted requests of each row of the bill.
+    fn bill(store: &Store, days: u64) -> Vec<String> {
+        let mut counts = Counts::default();
+        let times_s = FIRST_S..FIRST_S + days * DAY_S;
+        store.read(DAY_S, times_s, Parts::BILL, &mut |summary| {
+            counts.add(summary);
+        });
+        let rows = counts.bill.rows().into_iter();
+        rows.map(|row| format!("{} {}", row.groups, row.counts.admitted))
+            .collect()
+    }
+
+    #[test]
+    fn a_store_without_room_keeps_every_request_of_the_bill() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(folder.path(), 1);
+        for day in 0..8 {
+            for minute in [0, 1, 59, 24 * 60 - 1] {
+                let from_s = FIRST_S + day * DAY_S + minute * MINUTE_S;
+                add_billed(&store, from_s);
+            }
+        }
+        assert_eq!(requests(&store, 0..24 * 60), (0, 0), "the day is deleted");
+        assert_eq!(bill(&store, 8), ["paid 32"]);
+        assert_eq!(store.days().len(), 8);
+    }
+
+    #[test]
+    fn the_days_of_an_earlier_release_get_bills() {
+        let folder = tempfile::tempdir().unwrap();
+        let old_parts = Parts {
+            bill: false,
+            ..DAY_PARTS
+        };
+        let mut counts = Counts::default();
+        let consumer = counts.consumer_id("acme");
+        counts.count(&Record {
+            consumer,
+            ..Record::default()
+        });
+        let period = Timestamp::range_from_secs(FIRST_S..FIRST_S + DAY_S);
+        store(folder.path()).append(DAYS, FIRST_S, &counts.summary(period, old_parts));
+
+        let upgraded = store(folder.path());
+        add_billed(&upgraded, FIRST_S + 390 * DAY_S - MINUTE_S);
+        drop(upgraded);
+        std::fs::remove_dir_all(folder.path().join(SERIES[DAYS].name)).unwrap();
+        assert_eq!(bill(&store(folder.path()), 390), ["(unknown) 1", "paid 1"]);
     }
 }

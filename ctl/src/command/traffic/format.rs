@@ -39,6 +39,12 @@ pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
             "node {node}: has left the cluster, so some of its requests are missing here\n"
         ));
     }
+    for gap in &report.restores {
+        let [from, to] = [gap.from_s, gap.to_s].map(local_time);
+        text.push_str(&format!(
+            "a backup was restored, so the requests between {from} and {to} are missing here\n"
+        ));
+    }
     text + &format_silent_nodes(&report.silent, names)
 }
 
@@ -374,6 +380,7 @@ mod tests {
             silent: vec![NodeId(3)],
             left: Vec::new(),
             former: Vec::new(),
+            restores: Vec::new(),
         }
     }
 

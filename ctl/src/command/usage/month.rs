@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::clock;
+use clap::ValueEnum;
 use jiff::{Timestamp, ToSpan, civil::Date, tz::TimeZone};
 use model::{
     Name,
@@ -14,10 +15,77 @@ use crate::{
     error::CommandError,
     global::Global,
     output::{self, Format, csv, number::count, table::Table},
+    text::join,
 };
 
-/// The headings of the columns before the labels.
-const HEADINGS: [&str; 4] = ["consumer", "admitted", "refused", "failed"];
+/// The headings of the counts before the labels.
+const COUNT_HEADINGS: [&str; 3] = ["admitted", "refused", "failed"];
+
+/// A column by which the requests of each consumer are split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum Split {
+    Group,
+    Route,
+}
+
+impl Split {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Group => "group",
+            Self::Route => "route",
+        }
+    }
+
+    fn cell(self, item: &ConsumerRequests) -> String {
+        let value = match self {
+            Self::Group => &item.group,
+            Self::Route => &item.route,
+        };
+        value.clone().unwrap_or_default()
+    }
+}
+
+/// The columns that differ between bills. `abandoned` is the last one, so that scripts find the
+/// others where version 0.4.0 has them.
+struct Layout<'r> {
+    splits: BTreeSet<Split>,
+    /// The names of the labels that any consumer has.
+    labels: BTreeSet<&'r str>,
+}
+
+impl<'r> Layout<'r> {
+    fn new(report: &'r AdmittedReport, by: &[Split]) -> Self {
+        let labels = report.items.iter().flat_map(|item| item.labels.keys());
+        Self {
+            splits: by.iter().copied().collect(),
+            labels: labels.map(String::as_str).collect(),
+        }
+    }
+
+    fn headings(&self, label_prefix: &str) -> Vec<String> {
+        let mut headings = vec!["consumer".to_owned()];
+        headings.extend(self.splits.iter().map(|split| split.name().to_owned()));
+        headings.extend(COUNT_HEADINGS.map(str::to_owned));
+        headings.extend(
+            self.labels
+                .iter()
+                .map(|name| format!("{label_prefix}{name}")),
+        );
+        headings.push("abandoned".to_owned());
+        headings
+    }
+
+    fn cells(&self, item: &ConsumerRequests, format_number: fn(u64) -> String) -> Vec<String> {
+        let mut cells = vec![item.consumer.clone()];
+        cells.extend(self.splits.iter().map(|split| split.cell(item)));
+        cells.extend([item.admitted, item.refused, item.failed].map(format_number));
+        for name in &self.labels {
+            cells.push(item.labels.get(*name).cloned().unwrap_or_default());
+        }
+        cells.push(format_number(item.abandoned));
+        cells
+    }
+}
 
 /// A calendar month in UTC, because the nodes store the statistics of days in UTC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +128,7 @@ impl Month {
         global: &Global,
         client: &Client,
         consumer: Option<Name>,
+        by: &[Split],
     ) -> Result<(), CommandError> {
         let period = TrafficPeriod {
             since: None,
@@ -67,11 +136,15 @@ impl Month {
             to_s: Some(self.to_s),
         };
         let consumer = consumer.as_ref().map(Name::to_string);
-        let request = GetAdmittedRequests { period, consumer };
+        let request = GetAdmittedRequests {
+            period,
+            consumer,
+            by: (!by.is_empty()).then(|| join(by.iter().map(|split| split.name()), ",")),
+        };
         let (report, names) = client.with_node_names(client.call(&request)).await?;
         output::print(global.output, &report, |report| match global.output {
-            Format::Csv => self.csv(report),
-            _ => self.table(report),
+            Format::Csv => self.csv(report, by),
+            _ => self.table(report, by),
         })?;
 
         if let Some(from_s) = report.from_s
@@ -96,19 +169,21 @@ impl Month {
         }
     }
 
-    fn table(&self, report: &AdmittedReport) -> String {
-        let labels = label_names(report);
-        let headings: Vec<String> = HEADINGS
-            .into_iter()
-            .chain(labels.iter().copied())
-            .map(str::to_uppercase)
+    fn table(&self, report: &AdmittedReport, by: &[Split]) -> String {
+        let layout = Layout::new(report, by);
+        let headings: Vec<String> = layout
+            .headings("")
+            .iter()
+            .map(|heading| heading.to_uppercase())
             .collect();
         let head: Vec<&str> = headings.iter().map(String::as_str).collect();
 
-        let mut table = Table::new(&head).with_numbers(1..HEADINGS.len());
+        let first_count = 1 + layout.splits.len();
+        let counts = first_count..first_count + COUNT_HEADINGS.len();
+        let mut table = Table::new(&head).with_numbers(counts);
         let mut admitted = 0_u64;
         for item in &report.items {
-            table.row(cells(item, &labels, count));
+            table.row(layout.cells(item, count));
             admitted = admitted.saturating_add(item.admitted);
         }
         format!(
@@ -119,14 +194,13 @@ impl Month {
         )
     }
 
-    fn csv(&self, report: &AdmittedReport) -> String {
-        let labels = label_names(report);
-        let mut head = vec!["month".to_owned()];
-        head.extend(HEADINGS.map(str::to_owned));
-        head.extend(labels.iter().map(|name| format!("label:{name}")));
+    fn csv(&self, report: &AdmittedReport, by: &[Split]) -> String {
+        let layout = Layout::new(report, by);
+        let mut head = layout.headings("label:");
+        head.insert(0, "month".to_owned());
 
         let rows = report.items.iter().map(|item| {
-            let mut row = cells(item, &labels, |number| number.to_string());
+            let mut row = layout.cells(item, |number| number.to_string());
             row.insert(0, self.name.clone());
             row
         });
@@ -157,29 +231,6 @@ pub(super) fn describe_crash(crash: &Crash, names: &NodeNames) -> String {
     } else {
         format!("node {node} crashed or was killed between {from} and {to}")
     }
-}
-
-/// Returns the names of the labels that any consumer has.
-fn label_names(report: &AdmittedReport) -> BTreeSet<&str> {
-    report
-        .items
-        .iter()
-        .flat_map(|item| item.labels.keys())
-        .map(String::as_str)
-        .collect()
-}
-
-fn cells(
-    item: &ConsumerRequests,
-    labels: &BTreeSet<&str>,
-    format_number: fn(u64) -> String,
-) -> Vec<String> {
-    let mut cells = vec![item.consumer.clone()];
-    cells.extend([item.admitted, item.refused, item.failed].map(format_number));
-    for name in labels {
-        cells.push(item.labels.get(*name).cloned().unwrap_or_default());
-    }
-    cells
 }
 
 /// Returns a sentence for each reason why requests may be missing.
@@ -215,10 +266,17 @@ fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
         let crash = describe_crash(crash, names);
         gaps.push(format!("{crash}, so {missing} may be missing"));
     }
+    for gap in &report.restores {
+        let [from, to] = [gap.from_s, gap.to_s].map(format_utc);
+        gaps.push(format!(
+            "a backup was restored, so the requests between {from} and {to} are missing"
+        ));
+    }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
         gaps.push(format!(
-            "{requests} requests are missing: there are too many pairs of route and consumer"
+            "{requests} requests are missing: an earlier version had too many pairs of route and \
+             consumer"
         ));
     }
     gaps
@@ -295,14 +353,45 @@ mod tests {
             ],
         }))
         .unwrap();
-        let csv = Month::parse("2026-11").unwrap().csv(&report);
-        let head = "month,consumer,admitted,refused,failed,label:customer";
+        let csv = Month::parse("2026-11").unwrap().csv(&report, &[]);
+        let head = "month,consumer,admitted,refused,failed,label:customer,abandoned";
         assert_eq!(
             csv,
-            format!("{head}\n2026-11,acme,3000,6,1,4711\n2026-11,idle,0,0,0,\n")
+            format!("{head}\n2026-11,acme,3000,6,1,4711,0\n2026-11,idle,0,0,0,,0\n")
         );
         assert!(
             describe_gaps(&report, &NodeNames::default())[0].starts_with("node 3 did not respond")
         );
+    }
+
+    #[test]
+    fn a_split_bill_has_its_columns_and_names_the_gap_of_a_restore() {
+        let report: AdmittedReport = serde_json::from_value(json!({
+            "from_s": 1,
+            "to_s": 900,
+            "restores": [{"from_s": 60, "to_s": 600}],
+            "items": [{
+                "consumer": "c-1",
+                "labels": {"id": "C-1", "note": "=1+1"},
+                "group": "eu+paid",
+                "route": "orders",
+                "admitted": 4,
+                "refused": 3,
+                "failed": 2,
+                "abandoned": 1,
+            }],
+        }))
+        .unwrap();
+        let month = Month::parse("2026-11").unwrap();
+        assert_eq!(
+            month.csv(&report, &[Split::Route, Split::Group]),
+            "month,consumer,group,route,admitted,refused,failed,label:id,label:note,abandoned\n\
+             2026-11,c-1,eu+paid,orders,4,3,2,C-1,'=1+1,1\n"
+        );
+        let table = month.table(&report, &[Split::Route]);
+        assert!(table.contains("orders") && !table.contains("paid"));
+
+        let gaps = describe_gaps(&report, &NodeNames::default());
+        assert!(gaps[0].contains("between 1970-01-01 00:01 UTC and 1970-01-01 00:10 UTC"));
     }
 }

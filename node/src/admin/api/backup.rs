@@ -18,7 +18,7 @@ use super::{
 use crate::{
     admin::server::{Answer, ApiError, Call, Reply},
     backup::{Content, PART_BYTES},
-    node::Node,
+    node::{Node, crashes},
     traffic,
 };
 
@@ -54,8 +54,9 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         "backup"
     );
 
-    let exporting =
-        traffic::backup::export(&node.traffic, cluster, &node.settings.data, Duration::MAX);
+    let crashes = crashes::list_known(&node, cluster);
+    let data = &node.settings.data;
+    let exporting = traffic::backup::export(&node.traffic, cluster, data, crashes, Duration::MAX);
     // Boxed, because the future is large.
     let exported = Box::pin(exporting).await;
     let export = exported.map_err(|error| {

@@ -33,7 +33,7 @@ use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
-    traffic::{MINUTE_S, Received, SummaryRange, add_up, ask_for, summaries},
+    traffic::{MINUTE_S, Received, SummaryRange, add_up, ask_for, find_restores, summaries},
 };
 
 endpoints!(report, compare, series, unused, admitted_requests);
@@ -96,6 +96,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let visibility = &call.caller.visibility;
     let query = read_query(&call.parameters, visibility)?;
     let cluster = &*node.cluster()?;
+    let restores = find_restores(&node.traffic, range_s.clone()).await;
     let range = SummaryRange::new(range_s.clone(), query.parts()).within(visibility, cluster);
     let Answers {
         mut answers,
@@ -139,6 +140,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             .filter(|id| answers[id].is_partial)
             .collect(),
         former: former_nodes(cluster, &answers),
+        restores,
         silent,
     };
     reply::json(&report)

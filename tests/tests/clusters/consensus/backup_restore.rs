@@ -458,7 +458,11 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
     assert_eq!(
         bill["left"],
         Value::Null,
-        "all members have answered, so there is no gap"
+        "all members have answered, so none has a gap"
+    );
+    assert!(
+        bill["restores"][0]["from_s"].is_u64(),
+        "the gaps of restores survive further restores: {bill}"
     );
 }
 
@@ -479,9 +483,12 @@ fn a_bill_names_the_members_whose_requests_a_restore_lacks() {
     let gaps = |source: &Path| {
         let new = Cluster::restored(source);
         wait_until_ready(&new);
-        new.admin(0)
-            .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null)["left"]
-            .clone()
+        let bill = new
+            .admin(0)
+            .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null);
+        // Only a backup lacks the time until its restore.
+        assert_eq!(bill["restores"].is_array(), source.is_file(), "{bill}");
+        bill["left"].clone()
     };
     assert_eq!(gaps(&dir.path().join("backup")), json!([silent_id]));
     assert_eq!(

@@ -1,6 +1,10 @@
 //! The requests of a consumer and of each side of a split, by their outcome.
 
-use std::process::Command;
+use std::{
+    io::Write,
+    net::{TcpListener, TcpStream},
+    process::Command,
+};
 
 use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until, until_true};
 use serde_json::{Value, json};
@@ -71,8 +75,15 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         "admitted": 2,
         "refused": 3,
         "failed": 3,
+        "abandoned": 0,
     });
-    let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
+    let idle = json!({
+        "consumer": "idle",
+        "admitted": 0,
+        "refused": 0,
+        "failed": 0,
+        "abandoned": 0,
+    });
     assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
 
     gwctl.fails(
@@ -118,6 +129,83 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             "{filter}"
         );
     }
+}
+
+#[test]
+fn a_request_counts_under_the_groups_of_its_time_and_as_abandoned_without_a_response() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+    mute.set_nonblocking(true).unwrap();
+    let on = |path: &str| json!([{"path": {"prefix": path}}]);
+    let document = json!({
+        "version": 1,
+        "upstreams": {"mute": {"targets": [{"address": mute.local_addr().unwrap().to_string()}]}},
+        "policies": {
+            "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+            "ask": {"type": "forward-auth", "upstream": "mute"},
+            "plan": {"type": "quota", "by": "consumer", "limit": {"requests": 9, "per": "month"}},
+        },
+        "groups": {"free": {}, "paid": {}, "eu": {}},
+        "consumers": {"acme": {"groups": ["free"]}, "idle": {"groups": ["paid"]}},
+        "routes": {
+            "fast": {"match": on("/fast"), "policies": ["keys"], "respond": {"status": 200}},
+            "slow": {"match": on("/slow"), "policies": ["keys", "plan"], "upstream": "mute"},
+            "held": {"match": on("/held"), "policies": ["keys", "ask"], "respond": {"status": 200}},
+        },
+    });
+    let admin = cluster.admin(0);
+    let document = json!({"document": document.to_string()});
+    admin.must("POST", "/v1/apply?wait=all", &document);
+    let issued = gwctl.json("key create --consumer acme --wait all");
+    let key = issued["key"].as_str().unwrap();
+    let proxy = cluster.nodes[0].proxy;
+
+    for groups in [
+        json!(["free"]),
+        json!(["paid", "eu"]),
+        json!(["eu", "paid"]),
+    ] {
+        let consumer = json!({"groups": groups});
+        admin.must("PUT", "/v1/consumers/acme?wait=all", &consumer);
+        http::get(proxy, "/fast", &[("x-api-key", key)]).unwrap();
+    }
+
+    // The client leaves while a target has its request, and while a policy waits.
+    let mut unanswered = Vec::new();
+    for path in ["/slow", "/held"] {
+        let mut client = TcpStream::connect(proxy).unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nx-api-key: {key}\r\n\r\n");
+        client.write_all(request.as_bytes()).unwrap();
+        unanswered.push(until("the request is passed on", || mute.accept().ok()));
+    }
+
+    let rows = |by: &str| -> Vec<Value> {
+        let path = format!("/v1/traffic/admitted?since=1h&by={by}");
+        let report = admin.must("GET", &path, &Value::Null);
+        let fields = ["consumer", "group", "route", "admitted", "abandoned"];
+        let items = report["items"].as_array().unwrap().iter();
+        items
+            .map(|item| json!(fields.map(|field| &item[field])))
+            .collect()
+    };
+    let by_group = [
+        json!(["acme", "eu+paid", null, 2, 2]),
+        json!(["acme", "free", null, 1, 0]),
+        json!(["idle", "paid", null, 0, 0]),
+    ];
+    until_true("all requests are counted", || rows("group") == by_group);
+    let by_route = [
+        json!(["acme", null, "fast", 3, 0]),
+        json!(["acme", null, "held", 0, 1]),
+        json!(["acme", null, "slow", 0, 1]),
+        json!(["idle", null, "(none)", 0, 0]),
+    ];
+    assert_eq!(rows("route"), by_route);
+    assert_eq!(rows("group,route").len(), 5);
+    until_true("the abandoned request has used the quota", || {
+        admin.must("GET", "/v1/usage", &Value::Null)["items"][0]["used"] == 1
+    });
 }
 
 #[test]

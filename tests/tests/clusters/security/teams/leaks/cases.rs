@@ -162,7 +162,10 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             }
         }
         ("GET", "/v1/traffic/series") => all = filters(path, &["route", "consumer", "upstream"]),
-        ("GET", "/v1/traffic/admitted") => all = filters(path, &["consumer"]),
+        ("GET", "/v1/traffic/admitted") => {
+            all = filters(path, &["consumer"]);
+            all.push(at("by=group,route").expecting(200));
+        }
         ("GET", "/v1/health/targets") => all = filters(path, &["upstream", "target"]),
         ("GET", "/v1/limits") => all = filters(path, &["policy", "consumer"]),
         ("GET", "/v1/usage") => all = filters(path, &["policy", "consumer", "consumers"]),
