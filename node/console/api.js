@@ -181,6 +181,9 @@ export const quotas = (query) => get("usage", { limit: 1000, ...query });
 /** @param {Query} query @returns {Promise<Api.TrafficReport>} */
 export const traffic = (query) => get("traffic", { ...fixedRange(), ...query });
 
+/** @param {Query} query @returns {Promise<Api.AdmittedReport>} */
+export const bill = (query) => get("traffic/admitted", query);
+
 /** @param {Query} query @returns {Promise<Api.TrafficSeries>} */
 export const series = (query) => get("traffic/series", { ...fixedRange(), ...query });
 

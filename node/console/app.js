@@ -24,6 +24,7 @@ const PAGES = new Map(Object.entries({
   route: () => import("./pages/route.js"),
   consumers: () => import("./pages/consumers.js"),
   consumer: () => import("./pages/consumer.js"),
+  bill: () => import("./pages/bill.js"),
   requests: () => import("./pages/requests.js"),
   request: () => import("./pages/request.js"),
   upstreams: () => import("./pages/upstreams.js"),

@@ -26,6 +26,7 @@ PAGES = [
     ("?page=route&name=orders", "orders", MARKUP),
     ("?page=consumers", "Consumers", "partners"),
     ("?page=consumer&name=acme", "acme", MARKUP),
+    ("?page=bill&by=group", "Bill", "partners"),
     ("?page=upstreams", "Upstreams", CLUSTER["origin"]),
     ("?page=object&kind=policy&name=keys", "keys", "Used by orders"),
     ("?page=requests&status=503", "Requests", "No recent failed or refused request"),
@@ -226,6 +227,20 @@ def sees_the_charts_of_each_part(ana):
     has_charts(3)
     assert "orders" in shell(ana.page.locator("footer code").inner_text())
     ana.check_barriers()
+
+
+def downloads_the_bill(ana):
+    apply({"consumers": {"c-4711": {"labels": {"id": "C-4711", "note": '=1+1;"@x", y'}}}}, "a customer")
+    ana.open("?page=bill", "Bill")
+    ana.page.get_by_label("Split by").select_option("group,route")
+    expect(ana.page.get_by_role("row").filter(has_text="orders")).to_contain_text("partners")
+    ana.sees("C-4711")
+    ana.check_barriers()
+    with ana.page.expect_download() as download:
+        ana.press("Download CSV")
+    printed = shell(ana.page.locator("footer code").inner_text() + " -o csv")
+    assert Path(download.value.path()).read_text() == printed and "'=1+1" in printed, printed
+    shell("gwctl consumer delete c-4711 --wait all")
 
 
 def looks_at_any_time(ana):
@@ -862,6 +877,7 @@ def every_page():
         sees_the_problems_of_the_nodes(ana)
         sees_the_charts_of_each_part(ana)
         looks_at_any_time(ana)
+        downloads_the_bill(ana)
         sees_long_names_and_what_concerns_a_route(ana)
         adds_a_route_a_consumer_and_a_key(ana)
         adds_policies_from_examples(ana)

@@ -28,7 +28,7 @@ TYPES = {
     "consumers": "Items<Api.Consumer>", "consumers/.*": "Item<Api.Consumer>", "keys": "Items<Api.ShownKey>",
     "policies": "Items<Api.Specs['policies']>", "policy-stats": "PolicyStatsReport", "cache": "CacheReport",
     "waf/exceptions": "SuggestedExceptions", "rollouts": "RolloutStatus",
-    "switches": "SwitchList", "blocks/.*|maintenance/.*": "SwitchResult",
+    "traffic/admitted": "AdmittedReport", "switches": "SwitchList", "blocks/.*|maintenance/.*": "SwitchResult",
 }
 
 expect.set_options(timeout=PATIENCE_MS)
@@ -54,7 +54,7 @@ class Visitor:
         self.dialog = page.locator("dialog[open]")
 
     def check_host(self, request):
-        if urlsplit(request.url).netloc != urlsplit(self.address).netloc:
+        if urlsplit(request.url.removeprefix("blob:")).netloc != urlsplit(self.address).netloc:
             self.faults.append(f"a request to {request.url}")
 
     def keep_answer(self, response):

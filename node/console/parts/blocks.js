@@ -11,6 +11,7 @@ const ICONS = {
   overview: "M2 10h3.5l2.5-6 4 12 2.5-6H18",
   routes: "M2.5 10H7c3 0 2-5 5-5h5M7 10c3 0 2 5 5 5h5M15 3l2 2-2 2M15 13l2 2-2 2",
   consumers: "M13 6.5a3 3 0 1 1-6 0 3 3 0 0 1 6 0M4 17c0-3 2.5-4.5 6-4.5s6 1.5 6 4.5",
+  bill: "M4.5 2.5h11v15h-11zM7.5 6.5h5M7.5 10h5M7.5 13.5h2",
   upstreams: "M3 3.5h14v5H3zM3 11.5h14v5H3zM6 6h.5M6 14h.5",
   policies: "M10 2.5l6 2.2v5c0 3.8-2.5 6.4-6 7.8-3.5-1.4-6-4-6-7.8v-5z",
   certificates: "M4.5 9h11v8h-11zM7 9V6a3 3 0 0 1 6 0v3M10 12v2",

@@ -16,6 +16,7 @@ const MENU = [
   ["", "Overview", "overview"],
   ["routes", "Routes", "routes"],
   ["consumers", "Consumers", "consumers"],
+  ["bill", "Bill", "bill"],
   ["upstreams", "Upstreams", "upstreams"],
   ["config", "Policies", "policies", "policy"],
   ["config", "Certificates", "certificates", "certificate"],

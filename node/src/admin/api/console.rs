@@ -58,7 +58,7 @@ static FILES: &[(&str, &[u8])] = files! {
     "parts/editor.js" "parts/inventory.js" "parts/operations.js" "parts/plans.js" "parts/policy.js"
     "pages/cluster.js" "pages/config.js" "pages/consumer.js" "pages/consumers.js" "pages/explain.js"
     "pages/history.js" "pages/login.js" "pages/object.js" "pages/overview.js" "pages/revision.js"
-    "pages/node.js" "pages/request.js" "pages/requests.js"
+    "pages/bill.js" "pages/node.js" "pages/request.js" "pages/requests.js"
     "pages/route.js" "pages/routes.js" "pages/switches.js" "pages/upstreams.js"
 };
 
