@@ -62,7 +62,7 @@ pub struct BillQuery {
 }
 
 impl BillQuery {
-    /// Keeps all rows as they are.
+    /// Keeps all rows unchanged.
     pub const ALL: Self = Self {
         consumer: None,
         is_by_group: true,

@@ -1,6 +1,6 @@
 //! When this node has crashed. A crash loses the newest counts of traffic and quotas, so the
 //! reports for billing ask all members for their crashes. Members also keep each other's crashes,
-//! because a node that has crashed is often removed. Backups have them too.
+//! because a node that has crashed is often removed. Backups keep the crashes.
 //!
 //! The sign of a crash is the admin socket, which only a clean shutdown removes. A crash is a
 //! problem that has ended, so `gwctl doctor` still exits with 0.

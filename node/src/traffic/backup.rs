@@ -127,7 +127,7 @@ impl Export {
 
 /// Collects the most complete summary of each node and day, in a temporary file in `data`. It waits
 /// for the newest counts, and then for silent members, each for at most `wait_max`. `crashes` are
-/// those that this node knows of.
+/// the crashes that this node knows of.
 ///
 /// # Errors
 /// Fails if the file can't be written, or if the node is stopping.
