@@ -1,6 +1,6 @@
 //! One time range of a traffic query, and which requests of the stored summaries it counts.
 
-use std::{borrow::Cow, ops::Range};
+use std::{borrow::Cow, collections::BTreeSet, ops::Range};
 
 use base::clock::Timestamp;
 use model::Visibility;
@@ -25,6 +25,9 @@ pub(crate) struct SummaryRange {
     /// Asks for only this bill, instead of `parts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bill: Option<BillQuery>,
+    /// The only consumers whose rows are needed. Version 0.4.0 answers with all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    consumers: Option<BTreeSet<String>>,
 }
 
 impl SummaryRange {
@@ -36,6 +39,7 @@ impl SummaryRange {
             visible_from_s: 0,
             has_overlapping_days: false,
             bill: None,
+            consumers: None,
         }
     }
 
@@ -68,6 +72,11 @@ impl SummaryRange {
         }
     }
 
+    /// Asks for the rows of only these consumers, or with `None` of all.
+    pub(crate) fn for_consumers(self, consumers: Option<BTreeSet<String>>) -> Self {
+        Self { consumers, ..self }
+    }
+
     /// Includes partly overlapping days, for queries where overcounting is safer than
     /// undercounting.
     pub(crate) fn with_overlapping_days(self) -> Self {
@@ -96,7 +105,13 @@ impl SummaryRange {
             Some(query) => counts
                 .bill
                 .add(stored, query, |route| self.visibility.includes(route)),
-            None => counts.add(&restrict(stored, self.parts, &self.visibility)),
+            None => {
+                let only = self.consumers.as_ref();
+                let visible = restrict(stored, self.parts, &self.visibility);
+                counts.add_for_consumers(&visible, |name| {
+                    only.is_none_or(|only| only.contains(name))
+                });
+            }
         }
     }
 

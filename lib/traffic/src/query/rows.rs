@@ -300,7 +300,7 @@ impl Query {
     /// Adds the requests of `summary` that pass the filters to the totals of `counts`.
     pub fn add_total(&self, summary: &Summary, counts: &mut Counts) {
         let mut unfiltered = Counts::default();
-        unfiltered.add(summary);
+        unfiltered.add_for_consumers(summary, |name| passes(self.consumer.as_deref(), name));
         let LatencyStats { tally, times } = self.sum_filtered(&unfiltered);
         counts.totals.stats.tally.merge(&tally);
         counts.totals.stats.durations.merge(&times);

@@ -1,4 +1,4 @@
-//! Adds a summary to counts, in full or only for some routes.
+//! Adds a summary to counts, in full or only for some routes or consumers.
 
 use base::clock::Timestamp;
 
@@ -13,7 +13,7 @@ impl Summary {
     #[must_use]
     pub fn select_routes(&self, parts: Parts, is_wanted: impl Fn(&str) -> bool) -> Self {
         let mut counts = Counts::default();
-        counts.add_rows(self, is_wanted);
+        counts.add_rows(self, is_wanted, |_| true);
 
         for (_, stats) in counts.routes.iter() {
             counts.totals.stats.merge(stats);
@@ -39,23 +39,36 @@ impl Counts {
             let id = self.routes.intern(name);
             row.add_to(self.routes.row(id), &codes);
         }
-        routes
-            .upstreams
-            .add_to(&mut self.upstreams, &mut self.keys, is_wanted);
+        let upstreams = &routes.upstreams;
+        upstreams.add_to::<2>(&mut self.upstreams, &mut self.keys, |[route, _]| {
+            is_wanted(route)
+        });
     }
 
     /// Adds the summary of another time or node.
     pub fn add(&mut self, summary: &Summary) {
+        self.add_for_consumers(summary, |_| true);
+    }
+
+    /// Like [`Self::add`], but the tables of consumers and of failures get only the rows of these
+    /// consumers. That saves most of the work for a query about a few of them.
+    pub fn add_for_consumers(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
         let codes = summary.totals.stats.code_ids(&mut self.codes);
         summary.totals.add_to(&mut self.totals, &codes);
-        self.add_rows(summary, |_| true);
+        self.add_rows(summary, |_| true, is_wanted);
         if let Some(sampled) = &summary.sampled {
             sampled.add_to(&mut self.sampled);
         }
     }
 
-    /// Adds all rows that belong to these routes.
-    fn add_rows(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
+    /// Adds all rows that belong to these routes, except the callers and failures of other
+    /// consumers.
+    fn add_rows(
+        &mut self,
+        summary: &Summary,
+        is_wanted: impl Fn(&str) -> bool,
+        is_wanted_consumer: impl Fn(&str) -> bool,
+    ) {
         self.add_routes(summary, &is_wanted);
         self.bill.add(summary, &BillQuery::ALL, &is_wanted);
 
@@ -65,22 +78,30 @@ impl Counts {
                 .iter()
                 .map(|name| is_wanted(name).then(|| self.routes.intern(name)))
                 .collect();
-            let consumers = self.consumers.intern_all(callers.consumers.iter());
+            let consumers: Vec<Option<u32>> = callers
+                .consumers
+                .iter()
+                .map(|name| is_wanted_consumer(name).then(|| self.consumers.intern(name)))
+                .collect();
             let end_s = summary.gap_from_s.unwrap_or(summary.to_s);
             for (route, consumer, caller) in callers.rows(end_s) {
                 if let Some(Some(route)) = routes.get(route)
-                    && let Some(consumer) = consumers.get(consumer)
+                    && let Some(Some(consumer)) = consumers.get(consumer)
                 {
                     self.add_caller(*route, *consumer, &caller);
                 }
             }
-            callers
-                .failures
-                .add_to(&mut self.failures, &mut self.keys, &is_wanted);
+            callers.failures.add_to::<4>(
+                &mut self.failures,
+                &mut self.keys,
+                |[route, _, _, consumer]| is_wanted(route) && is_wanted_consumer(consumer),
+            );
         }
 
         if let Some(targets) = &summary.targets {
-            targets.add_to(&mut self.targets, &mut self.keys, &is_wanted);
+            targets.add_to::<3>(&mut self.targets, &mut self.keys, |[route, _, _]| {
+                is_wanted(route)
+            });
         }
     }
 }

@@ -406,21 +406,20 @@ pub(crate) struct GridColumns {
 }
 
 impl GridColumns {
-    /// Adds the rows whose first name is wanted, and interns the names of their keys in `ids`. The
+    /// Adds the rows whose keys are wanted, and interns the names of their keys in `ids`. The
     /// columns must have passed [`Self::is_valid`].
     pub(super) fn add_to<const N: usize>(
         &self,
         grid: &mut Grid<N>,
         ids: &mut Names,
-        is_wanted: impl Fn(&str) -> bool,
+        is_wanted: impl Fn([&str; N]) -> bool,
     ) {
         // Names are interned on their first use, so that unwanted rows add none.
         let mut names: Vec<(&str, Option<u32>)> =
             self.names.iter().map(|name| (name, None)).collect();
         let (keys, _) = self.keys.as_chunks::<N>();
         for (index, (key, times)) in keys.iter().zip(self.times.rows()).enumerate() {
-            let (first_name, _) = names[key[0] as usize];
-            if !is_wanted(first_name) {
+            if !is_wanted(key.map(|position| names[position as usize].0)) {
                 continue;
             }
 

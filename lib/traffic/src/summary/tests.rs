@@ -70,6 +70,30 @@ fn use_summary(summary: &Summary) {
     Summary::decode(&again.encode(), Parts::ALL).unwrap();
 }
 
+#[test]
+fn a_sum_for_one_consumer_has_only_its_rows_and_gives_the_same_answers() {
+    let period = || Timestamp::range_from_secs(0..100);
+    let all = counts().summary(period(), Parts::ALL);
+    let mut counts = Counts::default();
+    counts.add_for_consumers(&all, |consumer| consumer == "acme");
+    let selected = counts.summary(period(), Parts::ALL);
+
+    let rows = |summary: &Summary, by: By, consumer: Option<&str>| {
+        let mut sum = Sum::default();
+        sum.add("one", summary);
+        let query = Query {
+            consumer: consumer.map(str::to_owned),
+            ..Query::new(by)
+        };
+        query.answer(&sum, |_| None).unwrap().rows
+    };
+    for by in [By::Consumer, By::ReasonPolicy] {
+        let expected = rows(&all, by.clone(), Some("acme"));
+        assert_ne!(rows(&all, by.clone(), None), expected);
+        assert_eq!(rows(&selected, by, None), expected);
+    }
+}
+
 proptest! {
     #[test]
     fn callers_are_in_the_order_of_their_names(

@@ -196,13 +196,19 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         ));
     }
 
-    let (mut traffic_by_name, mut silent_nodes) = if has_traffic {
-        let period = TrafficPeriod {
-            since: traffic_since,
-            from_s: None,
-            to_s,
-        };
-        traffic::traffic_by_object(&node, &call.caller.visibility, kind, &period).await?
+    let visibility = &call.caller.visibility;
+    let period = TrafficPeriod {
+        since: traffic_since,
+        from_s: None,
+        to_s,
+    };
+    // Unless the search depends on the traffic, only the consumers of the page need theirs.
+    let has_traffic_of_page = has_traffic && kind == Kind::Consumer && !search.needs_traffic();
+    let (mut traffic_by_name, mut silent_nodes) = if has_traffic && !has_traffic_of_page {
+        Box::pin(traffic::traffic_by_object(
+            &node, visibility, kind, &period, None,
+        ))
+        .await?
     } else {
         Default::default()
     };
@@ -211,7 +217,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     // One name more than the limit shows whether there is a next page.
     let (names, total) = search.page(
         &config,
-        &call.caller.visibility,
+        visibility,
         &node.catalog,
         &traffic_by_name,
         after,
@@ -226,6 +232,10 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let count = memory::count_fitting(names.iter().take(limit).map(listed_bytes));
     let has_next = names.len() > count && !search.is_sorted();
     let names = &names[..count];
+    if has_traffic_of_page {
+        let asking = traffic::traffic_by_object(&node, visibility, kind, &period, Some(names));
+        (traffic_by_name, silent_nodes) = Box::pin(asking).await?;
+    }
 
     let view = View::new(&node, &call.caller, &config);
     let mut items = Vec::new();

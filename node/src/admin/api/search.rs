@@ -294,6 +294,17 @@ impl<'q> Search<'q> {
         self.order.is_some()
     }
 
+    /// True if the filter or the order depends on the traffic of the objects.
+    pub(super) fn needs_traffic(&self) -> bool {
+        let is_traffic = |field: &str| ListObjects::TRAFFIC_FIELDS.contains(&field);
+        let compares_traffic = |condition: &Condition<'_>| match *condition {
+            Condition::Compares(field, ..) => is_traffic(field),
+            Condition::Contains(..) | Condition::Equals(..) => false,
+        };
+        self.order.is_some_and(|order| is_traffic(order.field))
+            || self.conditions.iter().any(compares_traffic)
+    }
+
     /// Returns up to `limit` names that follow `after`, and the total number of matches.
     pub(super) fn page(
         &self,
@@ -681,6 +692,18 @@ mod tests {
             let search = Search::read(Kind::Consumer, filter, None, true).unwrap();
             let names = search.candidates(&config, &Visibility::ALL, &traffic);
             assert_eq!(join(&names), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn only_a_search_by_statistics_needs_the_traffic_of_all_objects() {
+        for (filter, sort, expected) in [
+            ("errors group=a changed>1", Some("-name"), false),
+            ("errors<1", None, true),
+            ("", Some("-requests"), true),
+        ] {
+            let search = Search::read(Kind::Consumer, filter, sort, true).unwrap();
+            assert_eq!(search.needs_traffic(), expected, "{filter}");
         }
     }
 

@@ -9,11 +9,16 @@ mod comparison;
 mod names;
 mod windows;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock::Timestamp;
 use model::{
-    Config, Kind, NodeId, Revision, Visibility,
+    Config, Kind, Name, NodeId, Revision, Visibility,
     api::{
         BusiestConsumer, FormerNode, GetTraffic, ListUnusedRoutes, Quantiles, TrafficPeriod,
         TrafficReport, TrafficRow, TrafficTotal, UnusedRoutes,
@@ -97,7 +102,9 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let query = read_query(&call.parameters, visibility)?;
     let cluster = &*node.cluster()?;
     let restores = find_restores(&node.traffic, range_s.clone()).await;
-    let range = SummaryRange::new(range_s.clone(), query.parts()).within(visibility, cluster);
+    let range = SummaryRange::new(range_s.clone(), query.parts())
+        .within(visibility, cluster)
+        .for_consumers(query.consumer.clone().map(|name| BTreeSet::from([name])));
     let Answers {
         mut answers,
         mut silent,
@@ -301,11 +308,13 @@ fn to_traffic_row(source: Row) -> TrafficRow {
 }
 
 /// Returns the traffic of each route or consumer in a period, and the nodes that did not answer.
+/// With `consumers`, the traffic of other consumers may be missing.
 pub(super) async fn traffic_by_object(
     node: &Node,
     visibility: &Visibility,
     kind: Kind,
     period: &TrafficPeriod,
+    consumers: Option<&[Name]>,
 ) -> Result<(search::Traffic, Vec<NodeId>), ApiError> {
     let by = match kind {
         Kind::Route => traffic::By::Route,
@@ -322,8 +331,10 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let cluster = &*node.cluster()?;
-    let range =
-        SummaryRange::new(time_range_s(period, now_s)?, query.parts()).within(visibility, cluster);
+    let consumers = consumers.map(|names| names.iter().map(Name::to_string).collect());
+    let range = SummaryRange::new(time_range_s(period, now_s)?, query.parts())
+        .within(visibility, cluster)
+        .for_consumers(consumers);
     let Answers { answers, silent } = ask_for(&node.traffic, cluster, range).await;
 
     let sum = sum_by_node(&answers);
