@@ -167,8 +167,12 @@ mod tests {
     }
 
     fn issue(now_s: u64) -> Key {
-        let digest = "0".repeat(64);
-        let doc = serde_json::json!({"consumer": "c", "digest": digest, "hint": "", "issued_at_s": now_s});
+        let doc = serde_json::json!({
+            "consumer": "c",
+            "digest": "0".repeat(64),
+            "hint": "",
+            "issued_at_s": now_s,
+        });
         serde_json::from_value(doc).unwrap()
     }
 

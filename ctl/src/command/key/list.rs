@@ -36,10 +36,10 @@ pub(crate) struct List {
     #[arg(long, value_parser = ["created", "imported", "rotated", "self-service"])]
     origin: Option<String>,
     /// Show only expired keys.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "expires_within")]
     expired: bool,
     /// Show only valid keys that expire within this time, such as `7d`.
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "expired")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     expires_within: Option<Duration>,
     /// Show only keys that contain all these words. A word can name a field, such as `label:ci` or
     /// `hint=a1b2`.

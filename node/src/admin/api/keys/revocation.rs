@@ -24,8 +24,8 @@ use crate::{
 /// winning that many races.
 const ATTEMPTS_MAX: usize = 32;
 
-/// Deletes the key `id` and its successors, in one change. Returns `None` if there are no such keys.
-/// `preconditions` are those of the request.
+/// Deletes the key `id` and its successors, in one change. Returns `None` if there are no such
+/// keys. `preconditions` are those of the request.
 pub(in crate::admin::api) async fn revoke(
     node: &Arc<Node>,
     call: &Context,
