@@ -25,8 +25,8 @@ pub struct ImportRequest {
     /// such an import is not remembered.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keys_only: bool,
-    /// Also import the keys that were revoked after an earlier import. Such an import is not
-    /// remembered, and works at every feature level.
+    /// Also import the keys that were revoked after an earlier import. Below feature level 4, such
+    /// an import is not remembered, and does not raise the level.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restore: bool,
     /// Only check the rows and count the changes, without applying them.

@@ -58,7 +58,7 @@ impl Plan {
             request,
             visibility,
             // `key import` of the previous release must not raise the feature level.
-            remembers: !request.restore && (has_level_4 || !request.keys_only),
+            remembers: has_level_4 || !(request.restore || request.keys_only),
             has_level_4,
             remembered: records
                 .flat_map(|record| record.spec.fingerprints())

@@ -178,7 +178,9 @@ fn a_second_import_brings_back_no_revoked_key_and_no_consumer_of_one() {
         restore: true,
         ..request(json!([{"consumer": "acme", "key": 1}]))
     };
-    import(&mut config, &earlier);
+    let secrets = Secrets::single(SECRET);
+    let below_level_4 = Plan::new(&config, &secrets, &earlier, &Visibility::ALL, false);
+    config = config.with_ops(&below_level_4.ops);
     assert!(config.key_imports.is_empty());
 
     let mut file = request(json!([
@@ -207,6 +209,19 @@ fn a_second_import_brings_back_no_revoked_key_and_no_consumer_of_one() {
     file.restore = true;
     let restored = import(&mut config, &file);
     assert_eq!((restored.new_consumers, restored.new_keys), (1, 2));
+}
+
+#[test]
+fn a_key_that_first_came_with_a_restoring_import_stays_revoked() {
+    let mut config = seller();
+    let mut file = request(json!([{"consumer": "acme", "key": 1}]));
+    file.restore = true;
+    import(&mut config, &file);
+    revoke(&mut config, "acme");
+
+    file.restore = false;
+    let second = import(&mut config, &file);
+    assert_eq!((second.new_keys, second.revoked_keys), (0, 1));
 }
 
 #[test]
