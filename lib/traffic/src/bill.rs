@@ -98,6 +98,8 @@ pub struct Bill {
     pub(crate) names: Names,
     /// Keyed by the ids of the consumer, its groups and the route.
     rows: HashMap<[u32; 3], BillCounts>,
+    /// True if requests are missing, because a stored bill was too large to read.
+    pub is_incomplete: bool,
 }
 
 impl Default for Bill {
@@ -105,6 +107,7 @@ impl Default for Bill {
         Self {
             names: Names::unlimited(),
             rows: HashMap::default(),
+            is_incomplete: false,
         }
     }
 }
@@ -125,6 +128,7 @@ impl Bill {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
+        self.is_incomplete |= other.is_incomplete;
         let ids = self.names.intern_all(other.names.iter());
         for (key, counts) in &other.rows {
             self.add_by_ids(key.map(|id| ids[id as usize]), counts);

@@ -308,8 +308,11 @@ impl Summary {
             "consumers",
             Callers::is_valid,
         )?;
+        let is_too_large = |bill: &Packed| bill.size as usize > BILL_BYTES_MAX;
         let bill = if lacks_bill {
             callers.as_ref().map(BillPart::from_callers)
+        } else if envelope.bill.as_ref().is_some_and(is_too_large) {
+            parts.bill.then(BillPart::incomplete)
         } else {
             unpack_up_to(
                 BILL_BYTES_MAX,

@@ -272,6 +272,9 @@ fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
             "a backup was restored, so the requests between {from} and {to} are missing"
         ));
     }
+    if report.incomplete {
+        gaps.push("requests are missing: the bill of a node has too many rows".to_owned());
+    }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
         gaps.push(format!(
@@ -296,6 +299,13 @@ mod tests {
         for wrong in ["2026-13", "2026-12-01", "1969-12", "9999-12", "november"] {
             assert!(Month::parse(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_incomplete_bill_has_a_gap() {
+        let report = json!({"from_s": 1, "to_s": 900, "items": [], "incomplete": true});
+        let report: AdmittedReport = serde_json::from_value(report).unwrap();
+        assert!(describe_gaps(&report, &NodeNames::default())[0].contains("too many rows"));
     }
 
     #[test]

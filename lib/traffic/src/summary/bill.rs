@@ -37,11 +37,16 @@ pub(crate) struct BillPart {
     failed: Vec<u64>,
     #[prost(uint64, repeated, tag = "9")]
     abandoned: Vec<u64>,
+    #[prost(bool, tag = "10")]
+    is_incomplete: bool,
 }
 
 impl BillPart {
     pub(super) fn new(bill: &Bill) -> Self {
-        let mut part = Self::default();
+        let mut part = Self {
+            is_incomplete: bill.is_incomplete,
+            ..Self::default()
+        };
         let mut names = Dictionary::default();
         let mut last_consumer = None;
         for row in bill.rows() {
@@ -66,6 +71,14 @@ impl BillPart {
             clear_if_all_zero(column);
         }
         part
+    }
+
+    /// Returns the stand-in for a bill that is too large to read.
+    pub(super) fn incomplete() -> Self {
+        Self {
+            is_incomplete: true,
+            ..Self::default()
+        }
     }
 
     /// Returns the bill of a summary from version 0.4.0 or older. It knows no groups, and has
@@ -120,6 +133,7 @@ impl Bill {
         let Some(part) = &summary.bill else {
             return;
         };
+        self.is_incomplete |= part.is_incomplete;
         let ids = self.names.intern_all(part.names.iter());
         let id_if = |is_kept: bool, position: u32| {
             if is_kept {

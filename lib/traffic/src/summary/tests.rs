@@ -267,3 +267,22 @@ fn a_summary_with_a_bill_has_all_that_version_0_4_0_reads() {
     };
     assert_eq!(envelope.encode_to_vec(), encode(without_bill));
 }
+
+#[test]
+fn a_bill_that_is_too_large_makes_each_sum_with_it_incomplete() {
+    let period = || Timestamp::range_from_secs(0..60);
+    let encoded = counts().summary(period(), Parts::ALL).encode();
+    let mut envelope = Envelope::decode(&encoded[..]).unwrap();
+    envelope.bill.as_mut().unwrap().size = u32::MAX;
+
+    let mut hour = Counts::default();
+    hour.add(&Summary::decode(&encoded, Parts::ALL).unwrap());
+    assert!(!hour.bill.is_incomplete);
+    hour.add(&Summary::decode(&envelope.encode_to_vec(), Parts::ALL).unwrap());
+
+    let stored = hour.summary(period(), Parts::BILL).encode();
+    let mut day = Counts::default();
+    day.add(&Summary::decode(&stored, Parts::BILL).unwrap());
+    assert!(day.bill.is_incomplete);
+    assert_eq!(day.totals().stats.tally.requests, 200);
+}

@@ -107,6 +107,7 @@ pub(super) async fn admitted_requests(
             .iter()
             .map(|row| row.counts.admitted)
             .fold(0, u64::saturating_add),
+        incomplete: bill.is_incomplete,
         silent,
         left,
         lost,
