@@ -141,6 +141,10 @@ pub struct CredentialUse {
     pub rotates_api_keys: bool,
     /// True for a limit that gives each API key its own count.
     pub counts_by_api_key: bool,
+    /// The header, cookie or query parameter from which the policy reads API keys.
+    pub api_key_source: Option<String>,
+    /// The names of the headers by which a limit counts, and the words of its expressions.
+    pub counted_names: Vec<String>,
 }
 
 /// A catalog for tests. Each type except `unknown` reads the fields `policies`, `upstream`,

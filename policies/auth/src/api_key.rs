@@ -119,7 +119,15 @@ impl PolicyType for ApiKey {
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        let api_key_source = match &spec.source {
+            SourceSpec::Bearer => "authorization",
+            SourceSpec::Header(name) | SourceSpec::Cookie(name) | SourceSpec::Query(name) => {
+                name.as_str()
+            }
+            SourceSpec::Subprotocol(_) => "sec-websocket-protocol",
+        };
         CredentialUse {
+            api_key_source: Some(api_key_source.to_owned()),
             accepts_api_keys: true,
             lacks_allow: spec.allow.is_none(),
             ..CredentialUse::default()

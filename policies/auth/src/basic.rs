@@ -126,6 +126,7 @@ impl PolicyType for Basic {
         CredentialUse {
             accepts_api_keys,
             lacks_allow,
+            api_key_source: accepts_api_keys.then(|| "authorization".to_owned()),
             ..CredentialUse::default()
         }
     }

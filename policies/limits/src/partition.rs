@@ -137,15 +137,20 @@ pub(super) fn review(by: Option<&By>, review: &mut Review) {
 
 /// Declares whether a new API key gets a new count.
 pub(super) fn credential_use(by: &By) -> CredentialUse {
-    let counts_by_api_key = by.0.iter().any(|word| match word {
-        Word::Key => true,
-        Word::Expression(text) => text.contains("caller.key"),
-        _ => false,
-    });
-    CredentialUse {
-        counts_by_api_key,
-        ..CredentialUse::default()
+    let mut used = CredentialUse::default();
+    for word in &by.0 {
+        match word {
+            Word::Key => used.counts_by_api_key = true,
+            Word::Header(name) => used.counted_names.push(name.clone()),
+            Word::Expression(text) => {
+                used.counts_by_api_key |= text.contains("caller.key");
+                let words = text.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
+                used.counted_names.extend(words.map(str::to_owned));
+            }
+            _ => {}
+        }
     }
+    used
 }
 
 /// Compiles the properties, of which `all` has none. Errors are reported at this path.

@@ -12,28 +12,42 @@ pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: 
         let declared = entry.and_then(|entry| catalog.credentials(name, &entry.spec));
         declared.unwrap_or_default()
     };
-    let is_concerned = |used: CredentialUse| used.rotates_api_keys || used.counts_by_api_key;
+    let is_limit = |used: &CredentialUse| used.counts_by_api_key || !used.counted_names.is_empty();
+    let is_concerned = |used: CredentialUse| {
+        used.rotates_api_keys || used.api_key_source.is_some() || is_limit(&used)
+    };
     let mut changed = ops.iter().filter(|op| op.kind() == Kind::Policy);
     if !changed.any(|op| is_concerned(declared(op.name()))) {
         return;
     }
 
     let mut rotating = Vec::new();
+    let mut sources = Vec::new();
     let mut limits = Vec::new();
     for name in config.policies.keys() {
         let used = declared(name);
         if used.rotates_api_keys {
             rotating.push(name);
         }
-        if used.counts_by_api_key {
-            limits.push(name);
+        if let Some(source) = &used.api_key_source {
+            sources.push((name, source.clone()));
+        }
+        if is_limit(&used) {
+            limits.push((name, used));
         }
     }
 
-    for limit in limits {
+    for (limit, used) in limits {
         let owner = config.owner(limit.as_str());
-        let mut of_owner = rotating.iter();
-        if let Some(account) = of_owner.find(|name| config.belongs_to(owner, name.as_str())) {
+        let is_own = |name: &Name| config.belongs_to(owner, name.as_str());
+        let Some(account) = rotating.iter().find(|name| is_own(name)) else {
+            continue;
+        };
+        let counts_by_source = sources.iter().any(|(policy, source)| {
+            let mut names = used.counted_names.iter();
+            is_own(policy) && names.any(|name| name.eq_ignore_ascii_case(source))
+        });
+        if used.counts_by_api_key || counts_by_source {
             let message = format!(
                 "counts by API key, so a customer gets a new count by rotating its key with \
                  policy {account}: write `by: consumer`, or don't allow `rotate`"
@@ -85,6 +99,24 @@ mod tests {
 
             let of_team = json!({"teams": {"pay": {}}, "policies": {"pay.plan": limit}});
             assert_eq!(errors(of_team, account("rotate")), "");
+        }
+    }
+
+    #[test]
+    fn a_limit_by_the_header_of_the_key_counts_by_api_key() {
+        let read = json!({"expression": "request.headers['x-pass']"});
+        for (by, is_refused) in [
+            (json!({"header": "X-Pass"}), true),
+            (read, true),
+            (json!({"header": "x-pass-id"}), false),
+        ] {
+            let stored = json!({"policies": {
+                "me": {"type": "account", "allow": ["rotate"]},
+                "plan": {"type": "quota", "by": by, "limit": {"requests": 1, "per": "day"}},
+            }});
+            let keys = json!({"type": "api-key", "in": {"header": "x-pass"}});
+            let found = errors(stored, json!({"policies": {"keys": keys}}));
+            assert_eq!(found.contains("counts by API key"), is_refused, "{by}");
         }
     }
 
