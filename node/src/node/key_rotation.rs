@@ -33,6 +33,11 @@ const CONSUMER_LIMIT: Limit = Limit {
     rotations: 10,
     window: Duration::from_hours(24),
 };
+/// A team can create any number of consumers, and must not use up the limit of the cluster.
+const TEAM_LIMIT: Limit = Limit {
+    rotations: 100,
+    window: Duration::from_hours(1),
+};
 const CLUSTER_LIMIT: Limit = Limit {
     rotations: 300,
     window: Duration::from_hours(1),
@@ -77,9 +82,10 @@ pub(super) async fn rotate(
     let consumer = &succession.new.consumer;
     let history = consensus.past().history;
     let events = history.events().map(|event| &**event);
-    check_limits(events, consumer, Timestamp::now())?;
-
     let edit = to_edit(&config, &request, &succession);
+    let team = config.team_of_change(&edit.ops);
+    check_limits(events, consumer, team.as_ref(), Timestamp::now())?;
+
     let revision = read_outcome(consensus.change(edit, TIMEOUT).await)?;
     let id = &succession.id;
     let old = &request.key;
@@ -133,10 +139,11 @@ fn plan(
     })
 }
 
-/// Fails if the consumer or the cluster has reached its limit. `events` begins with the newest.
+/// Fails if the consumer, its team or the cluster is at its limit. `events` begins with the newest.
 fn check_limits<'e>(
     events: impl Iterator<Item = &'e Event>,
     consumer: &Name,
+    team: Option<&Name>,
     now: Timestamp,
 ) -> Result<(), RotationError> {
     // An admin token can have any label, but its events have a role.
@@ -149,9 +156,15 @@ fn check_limits<'e>(
         keys.any(|key| key.consumer.as_ref() == Some(consumer))
     });
 
+    let of_team = rotations
+        .iter()
+        .copied()
+        .filter(|event| team.is_some() && event.action.team.as_ref() == team);
+
+    let team_wait = TEAM_LIMIT.wait(of_team, now);
     let consumer_wait = CONSUMER_LIMIT.wait(of_consumer, now);
     let cluster_wait = CLUSTER_LIMIT.wait(rotations.iter().copied(), now);
-    let wait = consumer_wait.max(cluster_wait);
+    let wait = consumer_wait.max(team_wait).max(cluster_wait);
     if !wait.is_zero() {
         return Err(RotationError::Limited(wait));
     }
@@ -308,7 +321,7 @@ mod tests {
     fn a_consumer_has_ten_rotations_a_day() {
         let check = |count, age_h, consumer| {
             let events = vec![rotation("acme", Duration::from_hours(age_h)); count];
-            check_limits(events.iter(), &name(consumer), NOW)
+            check_limits(events.iter(), &name(consumer), None, NOW)
         };
         let limited = RotationError::Limited(Duration::from_hours(4));
         assert_eq!(check(10, 20, "acme"), Err(limited));
@@ -318,11 +331,22 @@ mod tests {
     }
 
     #[test]
+    fn a_team_leaves_rotations_for_the_other_owners() {
+        let mut event = rotation("pay.acme", Duration::from_mins(50));
+        event.action.team = Some(name("pay"));
+        let events = vec![event; 100];
+        for (team, is_limited) in [(Some("pay"), true), (Some("web"), false), (None, false)] {
+            let result = check_limits(events.iter(), &name("bob"), team.map(name).as_ref(), NOW);
+            assert_eq!(result.is_err(), is_limited, "{team:?}");
+        }
+    }
+
+    #[test]
     fn the_cluster_has_300_rotations_an_hour_besides_those_of_operators() {
         let check = |count, age_min, role| {
             let mut event = rotation("acme", Duration::from_mins(age_min));
             event.action.role = role;
-            check_limits(vec![event; count].iter(), &name("bob"), NOW)
+            check_limits(vec![event; count].iter(), &name("bob"), None, NOW)
         };
         let limited = RotationError::Limited(Duration::from_mins(10));
         assert_eq!(check(300, 50, None), Err(limited));
