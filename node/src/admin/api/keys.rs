@@ -255,7 +255,7 @@ fn issued_ttl_s(
     key: &model::Key,
     stored: &StoredObject,
 ) -> Result<Option<u64>, ApiError> {
-    let ttl_s = |key: &model::Key| Some(key.expires_at_s?.saturating_sub(key.issued_at_s));
+    let ttl_s = |key: &model::Key| Some(key.expires_at_s?.saturating_sub(start_s(config, key)));
     if key.expires_at_s.is_none() || stored.changed <= stored.created {
         return Ok(ttl_s(key));
     }
@@ -282,6 +282,20 @@ fn issued_ttl_s(
         return Err(ApiError::from_code(model::Code::Conflict, text));
     };
     Ok(ttl_s(&newest))
+}
+
+/// Returns when the lifetime of a key began. A key from self-service has only the rest of the
+/// lifetime of the key that it replaces.
+fn start_s(config: &Config, key: &model::Key) -> u64 {
+    let mut first = key.clone();
+    while first.origin == Some(KeyOrigin::SelfService)
+        && let Some(id) = first.replaces.take()
+        && let Some(stored) = config.get(Kind::Key, &id)
+        && let Ok(earlier) = serde_json::from_slice::<model::Key>(&stored.doc)
+    {
+        first = earlier;
+    }
+    first.issued_at_s
 }
 
 /// Returns a random id for a key.
@@ -527,6 +541,28 @@ mod tests {
         ];
         delete_expired(&config, &mut ops);
         assert_eq!(ops[3..], [delete(Kind::Key, "expired")]);
+    }
+
+    #[test]
+    fn self_service_does_not_shorten_the_lifetime_that_an_operator_renews() {
+        let secrets = Secrets::single([1; 32]);
+        let issue = |issued_at_s| model::Key {
+            issued_at_s,
+            expires_at_s: Some(1_000),
+            ..new_key(&secrets, "credential", name("ann"), String::new(), None)
+        };
+        let first = name("k1");
+        let config = Config::default().with_ops(&[put_op(&first, &issue(100))]);
+        let overlap = Duration::from_secs(5);
+        let plan = config.keys.plan_succession("k1", issue(900), overlap);
+        let plan = plan.unwrap();
+        let config = config.with_ops(&[put_op(&plan.id, &plan.new), put_op(&first, &plan.old)]);
+
+        for (id, key) in [(&first, &plan.old), (&plan.id, &plan.new)] {
+            let stored = config.get(Kind::Key, id).unwrap();
+            let ttl_s = issued_ttl_s(&config, id, key, &stored).ok();
+            assert_eq!(ttl_s, Some(Some(900)), "{id}");
+        }
     }
 
     #[test]
