@@ -1,11 +1,12 @@
 //! Finds the callers who leave a group or a consumer that a `deny` rule names, or a group that an
 //! expression restricts. That equals a removed entry, and happens by accident if a document lacks a
-//! group that a command has added.
+//! group that a command has added. The same holds for a label that a `deny` rule reads.
 
 use std::collections::BTreeMap;
 
 use model::{Config, Consumer, Kind, Name, Op, Policy, policy::Reference};
 use policy::Catalog;
+use serde_json::Value;
 
 use super::Write;
 use crate::affected::denying_references;
@@ -13,7 +14,8 @@ use crate::affected::denying_references;
 /// Returns the policies in use whose `deny` list loses callers, each with a message.
 pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
     let departures = find_departures(write);
-    if departures.is_empty() {
+    let lost_labels = find_lost_labels(write);
+    if departures.is_empty() && lost_labels.is_empty() {
         return Vec::new();
     }
 
@@ -40,7 +42,14 @@ pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
             })?;
             Some(format!("restrict {} as group {group}", callers[0].example))
         };
-        if let Some(departure) = listed.or_else(find_tested)
+        let find_labelled = || {
+            let owner = write.after.owner(name.as_str());
+            let (label, consumer) = lost_labels.iter().find(|(label, consumer)| {
+                write.after.belongs_to(owner, consumer.as_str()) && denies_by_label(policy, label)
+            })?;
+            Some(format!("test consumer {consumer} by its old label {label}"))
+        };
+        if let Some(departure) = listed.or_else(find_tested).or_else(find_labelled)
             && is_in_use(write.before, name)
         {
             let message = format!("would no longer {departure}");
@@ -48,6 +57,46 @@ pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
         }
     }
     losses
+}
+
+/// Returns the labels that enabled consumers lose or change, each with one such consumer.
+fn find_lost_labels(write: Write<'_>) -> BTreeMap<&Name, &Name> {
+    let mut lost = BTreeMap::new();
+    for (kind, name) in write.ops.iter().map(Op::target) {
+        if kind == Kind::Consumer
+            && let Some(old) = write.before.consumers.get(name)
+            && let Some(new) = write.after.consumers.get(name)
+            && !new.spec.disabled
+        {
+            for (label, text) in &old.spec.labels {
+                if new.spec.labels.get(label) != Some(text) {
+                    lost.insert(label, name);
+                }
+            }
+        }
+    }
+    lost
+}
+
+/// True if the condition of a `deny` rule reads the caller's labels, and names this one.
+fn denies_by_label(policy: &Policy, label: &Name) -> bool {
+    let rules = policy.body.get("deny").and_then(Value::as_array);
+    let mut conditions = rules
+        .into_iter()
+        .flatten()
+        .filter_map(|rule| rule.get("when")?.as_str());
+    conditions.any(|text| {
+        let mut later_parts = text.split("caller.labels").skip(1);
+        let names_label = |part: &str| {
+            let member = part.trim_start_matches(['.', '?', '[', '\'', '"']);
+            member.starts_with(label.as_str())
+        };
+        // `'NAME' in caller.labels` names the label first.
+        let is_quoted = ['\'', '"']
+            .iter()
+            .any(|quote| text.contains(&format!("{quote}{label}{quote} in caller.labels")));
+        is_quoted || later_parts.any(names_label)
+    })
 }
 
 /// Callers who leave a group or a consumer.

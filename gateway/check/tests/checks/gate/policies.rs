@@ -360,6 +360,29 @@ fn leaving_a_group_is_a_loss_if_an_expression_restricts_its_members() {
 }
 
 #[test]
+fn losing_a_label_is_a_loss_if_a_deny_rule_reads_it() {
+    let acme = |labels: Value| put(Kind::Consumer, "acme", &json!({"labels": labels}));
+    for when in [
+        "caller.labels.?debt.orValue('') == 'yes'",
+        "'debt' in caller.labels",
+    ] {
+        let rules = json!({"type": "authorize", "deny": [{"when": when}]});
+        let before = config(&[
+            acme(json!({"debt": "yes", "email": "a"})),
+            policy("rules", rules),
+            route("admin", "/admin", &["keys", "rules"]),
+        ]);
+        for (labels, expected) in [
+            (json!({"email": "a"}), "rules"),
+            (json!({"debt": "no", "email": "a"}), "rules"),
+            (json!({"debt": "yes", "email": "b"}), ""),
+        ] {
+            assert_eq!(flag(&before, &[acme(labels)]), expected, "{when}");
+        }
+    }
+}
+
+#[test]
 fn a_denied_caller_stays_denied_under_another_name() {
     let consumer = |name: &str, spec: Value| put(Kind::Consumer, name, &spec);
     let deny = json!([{"groups": ["banned"]}, {"consumers": ["bad"]}]);
