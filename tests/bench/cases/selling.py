@@ -38,7 +38,7 @@ def name_of(number: int) -> str:
 
 
 def key_of(number: int) -> str:
-    return "sk" + hashlib.sha256(b"%d" % number).hexdigest()[:30]
+    return hashlib.sha256(b"%d" % number).hexdigest()[:32]
 
 
 def plan_of(number: int) -> str:

@@ -2,7 +2,7 @@
 //! under its route and under the groups that its consumer had at that time.
 //!
 //! Each member's bill must agree with the target's count, for each `--by`. A failed request may
-//! count or not. An event that may lose counts of quotas may also take the minute before it from
+//! count or not. An event that may lose counts of quotas may take its node's last minute from
 //! the bill, but only if the bill warns of a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,8 @@ use super::{
 };
 use crate::bill::{Bill, BillRow, Split};
 
-/// The other members copy the statistics of a node once a minute, after a delay of 5 s. In
-/// microseconds.
-const COPY_INTERVAL_US: u64 = 65_000_000;
+/// A bill may lose a minute, which is this much more than the 5 s of a quota. In microseconds.
+const FURTHER_LOSS_US: u64 = 55_000_000;
 
 /// The bill that one node reports at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +75,7 @@ fn bound_served(observed: &Observed, split: Split, has_gap: bool) -> BTreeMap<Bi
     let mut uncopied = Vec::new();
     for loss in &observed.usage.losses {
         let from_us = *unsaved_period(observed, loss).start();
-        let period = from_us.saturating_sub(COPY_INTERVAL_US)..=loss.to_us;
+        let period = from_us.saturating_sub(FURTHER_LOSS_US)..=loss.to_us;
         uncopied.push((&loss.node, period));
     }
 

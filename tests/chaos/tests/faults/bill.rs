@@ -117,8 +117,8 @@ fn a_lost_machine_takes_only_its_last_minute_from_the_bill() {
         .start_experiment(Platform::Processes, 3, 1)
         .expect("a cluster");
 
-    // The oracle accepts no loss of the first half minute.
-    experiment.wait(Duration::from_secs(100));
+    // The oracle accepts no loss of the first 20 s.
+    experiment.wait(Duration::from_secs(80));
     fault.run(&mut experiment);
     assert_eq!(experiment.end().violations, []);
 }

@@ -30,7 +30,7 @@ impl Reader {
         });
     }
 
-    /// Sends the request of the `curl` command with this text, and returns the JSON of the response.
+    /// Sends the request of the `curl` command with this text, and returns the JSON response.
     fn curl(&mut self, text: &str) -> Value {
         let words = split_words(&self.recipe.take(text));
         let option = |name: &str| words.iter().skip_while(|word| *word != name).nth(1);
@@ -88,7 +88,7 @@ fn change_plan(reader: &mut Reader) {
         reader.send(IMPORTED_KEY, USAGE).json()["groups"] == json!(["paid"])
     });
     let printed = reader.recipe.run("usage --consumer");
-    assert!(printed.contains("100,000"), "{printed}");
+    assert!(printed.contains("100000"), "{printed}");
     assert_eq!(reader.send(IMPORTED_KEY, ORDERS).status, 200);
 }
 
