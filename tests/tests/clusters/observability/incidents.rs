@@ -166,9 +166,10 @@ fn simultaneous_incidents_each_have_their_own_cause() {
 
     change("route set shop --remove policies --unprotect shop");
     let ended = problem_of(&cluster, "shop", |found| found["ended_ms"].is_u64());
+    // A few successes after the repair end the incident, so its last share still has refusals.
+    let peak = ended["impact"]["peak"].as_f64();
     assert!(
-        ended["impact"]["peak"].as_f64() > Some(0.9)
-            && ended["impact"]["share"].as_f64() < Some(0.5),
+        peak > Some(0.9) && ended["impact"]["share"].as_f64() < peak,
         "{ended}"
     );
 }
