@@ -28,7 +28,7 @@ PAGES = [
     ("?page=consumer&name=acme", "acme", MARKUP),
     ("?page=upstreams", "Upstreams", CLUSTER["origin"]),
     ("?page=object&kind=policy&name=keys", "keys", "Used by orders"),
-    ("?page=requests&status=503", "Requests", "No recent failed or refused request"),
+    ("?page=requests&status=507", "Requests", "No recent failed or refused request"),
     ("?page=config", "Policies", "rate-limit"),
     ("?page=config&kind=certificate", "Certificates", "gwctl certificate add"),
     ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
