@@ -11,8 +11,8 @@ use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
     api::{
-        GetObject, ImportConsumers, ImportRequest, ImportRow, IssueKey, KeyRequest, KeyRotation,
-        ListObjects, NewKey, RotateKey, RotateKeyRequest,
+        ImportRequest, ImportRow, IssueKey, KeyRequest, KeyRotation, ListObjects, NewKey,
+        RotateKey, RotateKeyRequest,
     },
 };
 use serde_json::Value;
@@ -25,7 +25,7 @@ use crate::{
         object::list_with,
         write::WriteOptions,
     },
-    error::{CONFLICT, CommandError, REFUSED, check_lagging},
+    error::{CONFLICT, CommandError, NOT_FOUND, check_lagging},
     global::Global,
     input::{parse_name, read},
     output::{self, Format, number::quantity, time::format_expiry},
@@ -167,13 +167,15 @@ async fn import_keys(
         ..import_options.request(rows.collect())
     };
     let response = import_options.send(global, client, &request).await;
-    let result = match response {
-        Err(refusal) if refusal.violation_paths().count() > 0 => {
-            let exit = find_exit_code(client, &options.consumer, request).await?;
-            return Err(list_errors(CommandError { exit, ..refusal }, Vec::new()));
-        }
-        result => result?,
-    };
+    let result = response.map_err(|refusal| {
+        // All bad rows have one status.
+        let exit = match refusal.code.as_str() {
+            "not_found" => NOT_FOUND,
+            "conflict" => CONFLICT,
+            _ => refusal.exit,
+        };
+        list_errors(CommandError { exit, ..refusal }, Vec::new())
+    })?;
 
     let verb = if request.dry_run {
         "Would import"
@@ -183,29 +185,6 @@ async fn import_keys(
     let keys = quantity(result.new_keys + result.existing_keys, "key");
     let summary = format!("{verb} {keys} of {}.", options.consumer);
     report(global, &summary, &result)
-}
-
-/// Returns the exit code for refused keys, because the node has one status for all bad rows. Fails
-/// if the consumer is missing.
-async fn find_exit_code(
-    client: &Client,
-    consumer: &Name,
-    mut request: ImportRequest,
-) -> Result<u8, CommandError> {
-    let get = GetObject {
-        kind: Kind::Consumer,
-        name: consumer.clone(),
-    };
-    client.call(&get).await?;
-
-    // Without the options, the only error that remains is a key of another consumer.
-    request.dry_run = true;
-    for row in &mut request.rows {
-        row.key_label.clear();
-        row.ttl = None;
-    }
-    let checked = client.call_with(&ImportConsumers {}, &request).await;
-    Ok(if checked.is_ok() { REFUSED } else { CONFLICT })
 }
 
 /// Prints a new key. It can't be retrieved later.

@@ -23,7 +23,7 @@ use std::{
 use base::clock::Timestamp;
 use prost::Message;
 
-pub use self::select::Selection;
+pub use self::select::{Selection, Unreadable};
 use crate::{
     Error,
     files::Files,
@@ -317,7 +317,8 @@ impl SeriesStore {
     }
 
     /// Opens the newest segment for writing. Zeroes a torn record at its end, so that its bytes
-    /// can't be read as part of later records.
+    /// can't be read as part of later records. A damaged segment stays as it is, so that readers
+    /// learn of the loss.
     fn resume(&mut self, files: &dyn Files) -> Result<Option<Segment>, Error> {
         let Some(newest) = self.segments.last() else {
             return Ok(None);
@@ -333,6 +334,9 @@ impl SeriesStore {
         };
 
         if stop != Stop::End {
+            if select::has_next_frame(segment.number, &bytes, segment.end) {
+                return Ok(None);
+            }
             let torn_bytes = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
             segment
                 .file

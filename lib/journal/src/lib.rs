@@ -36,7 +36,7 @@ mod record;
 mod segment;
 mod spool;
 
-pub use archive::{Archive, Selection, Series};
+pub use archive::{Archive, Selection, Series, Unreadable};
 pub use chain::{Chain, ChainEnd, PendingSync, Replay, Stored};
 pub use encryption::DataDir;
 pub use error::Error;

@@ -98,7 +98,7 @@ pub struct Bill {
     pub(crate) names: Names,
     /// Keyed by the ids of the consumer, its groups and the route.
     rows: HashMap<[u32; 3], BillCounts>,
-    /// True if requests are missing, because a stored bill was too large to read.
+    /// True if requests are missing, because a stored bill was damaged or too large.
     pub is_incomplete: bool,
 }
 

@@ -10,7 +10,8 @@ use crate::{Name, NodeId, Revision, defaults::is_default, document::DOCUMENT_BYT
 
 crate::operations! {
     /// Import consumers and API keys, as a whole or not at all. The path of a violation names its
-    /// row, as `line 7`.
+    /// row, as `line 7`. The problem has the code `not_found` if `keys_only` names an unknown
+    /// consumer, and `conflict` if another consumer has a key.
     ImportConsumers: POST "/v1/import", Operator, ImportRequest => 200 ImportResult,
         common = CONFIG_WRITE, has_document = true, body_bytes_max = DOCUMENT_BYTES_MAX,
         admits_teams = true;

@@ -256,8 +256,8 @@ pub struct AdmittedReport {
     /// there were more than 20,000 pairs of route and consumer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unassigned: u64,
-    /// True if requests are missing, because a node has counted more than about 7 million
-    /// combinations of consumer, groups and route.
+    /// True if requests are missing, because stored statistics are damaged or unreadable, or a
+    /// bill is too large to read or to copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub incomplete: bool,
     /// Nodes that did not answer. Their requests count as far as the answering node has copies.

@@ -145,7 +145,7 @@ function describeGaps({ from_s, silent = [], left = [], lost = [], crashes = [],
       `Node ${nameOf(crash.node_id)} crashed or was killed ${between(crash)}, so requests may be missing.`
     ),
     ...restores.map((gap) => `A backup was restored, so the requests ${between(gap)} are missing.`),
-    ...report.incomplete ? ["Requests are missing: the bill of a node has too many rows."] : [],
+    ...report.incomplete ? ["Requests are missing: the statistics of a node are damaged or too large."] : [],
     ...report.unassigned ? [`${count(report.unassigned)} requests of an earlier version are missing.`] : [],
   ];
 }

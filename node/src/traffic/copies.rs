@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
-use super::store::{BILLS_FOLDER, DAY_S, DAYS_MAX};
+use super::store::{BILLS_FOLDER, DAY_S, DAYS_MAX, summarize_loss};
 
 /// The maximum number of nodes with copies of the same day. Members can be replaced several times a
 /// day.
@@ -48,6 +48,12 @@ pub(crate) struct Day {
 }
 
 impl Day {
+    /// Returns the stand-in for a copy of this day that can't be read.
+    fn loss(self) -> Summary {
+        let start_s = self.number.saturating_mul(DAY_S);
+        summarize_loss(start_s..start_s.saturating_add(DAY_S))
+    }
+
     fn file_name(self) -> String {
         format!("{}-{}-{}", self.number, self.node.0, self.requests)
     }
@@ -292,23 +298,37 @@ impl Copies {
         index.unreduced().next().copied()
     }
 
-    /// Replaces a copy by its totals and its bill. A copy that can't be decoded is deleted.
+    /// Replaces a copy by its totals and its bill.
     fn reduce(&self, full: StoredDay) -> io::Result<()> {
         let encoded = self.load(full.day).unwrap_or_default();
-        let reduced = match Summary::decode(&encoded, Parts::BILL) {
-            Ok(bill) => Some(self.write(full.day, &bill.encode(), true)?),
-            Err(_) => None,
+        let Ok(bill) = Summary::decode(&encoded, Parts::BILL) else {
+            return self.replace_damaged(full.day);
         };
+        let reduced = self.write(full.day, &bill.encode(), true)?;
 
         // Another thread may have replaced the copy meanwhile.
         let mut index = self.index.lock();
         let key = (full.day.number, full.day.node);
         if index.files.get(&key) == Some(&full) {
-            match reduced {
-                Some(reduced) => index.files.insert(key, reduced),
-                None => index.files.remove(&key),
-            };
+            index.files.insert(key, reduced);
             self.remove_file(full);
+        }
+        Ok(())
+    }
+
+    /// Replaces a copy by a stand-in that keeps the loss known. It has no requests, so the day is
+    /// fetched again if another node has it.
+    fn replace_damaged(&self, day: Day) -> io::Result<()> {
+        let mut index = self.index.lock();
+        if let Some(stored) = index.files.get_mut(&(day.number, day.node))
+            && stored.day == day
+        {
+            let stand_in = self.write(Day { requests: 0, ..day }, &day.loss().encode(), true)?;
+            let damaged = std::mem::replace(stored, stand_in);
+            // Otherwise, the stand-in has overwritten the file.
+            if damaged.completeness() != stand_in.completeness() {
+                self.remove_file(damaged);
+            }
         }
         Ok(())
     }
@@ -324,8 +344,7 @@ impl Copies {
         }
     }
 
-    /// Returns the encoded summary of a day. A damaged copy is deleted, so that it is fetched
-    /// again.
+    /// Returns the encoded summary of a day. A damaged copy is replaced by a stand-in.
     pub(super) fn load(&self, day: Day) -> Option<Vec<u8>> {
         let name = day.file_name();
         let read = |is_reduced| fs::read(self.folder_for(is_reduced).join(&name));
@@ -339,15 +358,8 @@ impl Copies {
                     file = name,
                     "the daily statistics of another node are damaged"
                 );
-                let mut index = self.index.lock();
-                let key = (day.number, day.node);
-                if index
-                    .files
-                    .get(&key)
-                    .is_some_and(|stored| stored.day == day)
-                    && let Some(damaged) = index.files.remove(&key)
-                {
-                    self.remove_file(damaged);
+                if let Err(error) = self.replace_damaged(day) {
+                    tracing::warn!(%error, file = name, "can't replace damaged statistics");
                 }
                 None
             }
@@ -355,7 +367,7 @@ impl Copies {
     }
 
     /// Calls `each` with the summaries of `node` that overlap `times_s`. Skips the reduced
-    /// ones, unless they have these parts.
+    /// ones, unless they have these parts. A bill gets a stand-in for each unreadable copy.
     pub(super) fn read(
         &self,
         node: NodeId,
@@ -367,7 +379,11 @@ impl Copies {
             .days()
             .into_iter()
             .filter(|day| day.node == node && overlaps(*day, times_s));
-        let summaries = days.filter_map(|day| Summary::decode(&self.load(day)?, parts).ok());
+        let summaries = days.filter_map(|day| {
+            let encoded = self.load(day).unwrap_or_default();
+            let summary = Summary::decode(&encoded, parts).ok();
+            summary.or_else(|| parts.bill.then(|| day.loss()))
+        });
         for summary in summaries {
             let is_in_range = summary.from_s < times_s.end && times_s.start < summary.to_s;
             if is_in_range && !summary.lacks_details(parts) {

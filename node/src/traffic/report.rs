@@ -235,6 +235,7 @@ impl Traffic {
         let mut counts = Counts::default();
         let mut first_s = None::<u64>;
         self.read(DAY_S, &range.times_s, range.stored_parts(), &mut |stored| {
+            counts.bill.is_incomplete |= stored.has_incomplete_bill();
             if stored.from_s < range.visible_from_s {
                 return;
             }
@@ -304,6 +305,10 @@ impl Traffic {
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
                         range.add(day, &mut counts);
+                    }
+                    if day.has_incomplete_bill() {
+                        first_s.get_or_insert(day.from_s);
+                        counts.bill.is_incomplete = true;
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
                     is_partial |= !is_counted || range.parts.sampled;
@@ -474,7 +479,7 @@ mod tests {
     use traffic::{Bill, BillQuery, NONE, Record, TargetResponse};
 
     use super::*;
-    use crate::traffic::{copies::Day, former::record_gap};
+    use crate::traffic::{COPIES_FOLDER, copies::Day, former::record_gap};
 
     #[test]
     fn copies_answer_for_whole_days_and_say_if_requests_are_missing() {
@@ -681,5 +686,30 @@ mod tests {
             received.is_partial
         };
         assert!(!is_partial(DAY_S) && is_partial(2 * DAY_S));
+    }
+
+    #[test]
+    fn a_damaged_copy_makes_the_bill_incomplete_until_it_is_fetched_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        let day = Day {
+            number: 0,
+            node: NodeId(7),
+            requests: 1,
+        };
+        let encoded = summary_of(&["orders"], 0..DAY_S, Parts::ALL).encode();
+        traffic.copies.store(day, &encoded).unwrap();
+        let file = folder.path().join(COPIES_FOLDER).join("0-7-1");
+        std::fs::write(file, "damaged").unwrap();
+
+        let is_incomplete = |traffic: &Traffic| {
+            let received = traffic.answer_from_copies(day.node, &bill_query(0..DAY_S));
+            received.sums[0].as_ref().unwrap().has_incomplete_bill()
+        };
+        assert!(is_incomplete(&traffic));
+        let restarted = Traffic::for_tests(folder.path());
+        assert!(is_incomplete(&restarted));
+        restarted.copies.store(day, &encoded).unwrap();
+        assert!(!is_incomplete(&restarted));
     }
 }

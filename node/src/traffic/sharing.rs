@@ -44,6 +44,8 @@ const COLLECTION_DELAY: Duration = Duration::from_millis(1_500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for copying the daily summaries of a node that stops or is removed.
 pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The size of a day that fits into an answer, as Base64 and with the text around it.
+const DAY_BYTES_MAX: usize = (cluster_proto::QUERY_BYTES_MAX - 1_024) / 4 * 3;
 
 /// Asks which daily summaries a node stores, for itself and for former members.
 #[derive(Serialize, Deserialize)]
@@ -326,7 +328,28 @@ pub(super) async fn fetch_day(
     let cluster = membership.require()?;
     let sharing = Sharing::new(&traffic, &cluster);
     let encoded = sharing.load(day).await.map_err(|error| error.to_string())?;
-    Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
+    let Some(encoded) = encoded else {
+        return Ok(None);
+    };
+    let shrinking = traffic.run_blocking(move |_| shrink(encoded, DAY_BYTES_MAX));
+    let encoded = shrinking.await.map_err(|error| error.to_string())?;
+    Ok(Some(STANDARD.encode(encoded)))
+}
+
+/// Makes a day fit into `bytes_max`, because a failed answer would stop the copying of all older
+/// days. It loses its details first, and then its bill, which then says that requests are missing.
+fn shrink(encoded: Vec<u8>, bytes_max: usize) -> Vec<u8> {
+    if encoded.len() <= bytes_max {
+        return encoded;
+    }
+    let Ok(summary) = Summary::decode(&encoded, Parts::BILL) else {
+        return encoded;
+    };
+    let with_bill = summary.encode();
+    if with_bill.len() <= bytes_max {
+        return with_bill;
+    }
+    summary.with_lost_bill().encode()
 }
 
 /// Answers [`CopyDays`].
@@ -384,6 +407,8 @@ pub(crate) async fn keep_copies(traffic: Arc<Traffic>, cluster: Arc<ClusterHandl
 
 #[cfg(test)]
 mod tests {
+    use traffic::{Counts, Record};
+
     use super::*;
 
     #[test]
@@ -394,5 +419,28 @@ mod tests {
             next_member(me, &others).unwrap()
         });
         assert_eq!(next, [5, 9, 2].map(NodeId));
+    }
+
+    #[test]
+    fn an_oversized_day_is_sent_with_only_its_bill_or_as_a_gap() {
+        let mut counts = Counts::default();
+        for number in 0..100 {
+            let record = Record {
+                route: counts.route_id("orders"),
+                consumer: counts.consumer_id(&format!("c{number}")),
+                ..Record::default()
+            };
+            counts.count(&record);
+        }
+
+        let mut encoded = summarize_day(&counts, 0..DAY_S).encode();
+        for is_incomplete in [false, true] {
+            let bytes_max = encoded.len() - 1;
+            encoded = shrink(encoded, bytes_max);
+            assert!(encoded.len() <= bytes_max);
+            let sent = Summary::decode(&encoded, Parts::ALL).unwrap();
+            assert_eq!(sent.requests(), 100);
+            assert_eq!(sent.has_incomplete_bill(), is_incomplete);
+        }
     }
 }

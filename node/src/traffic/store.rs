@@ -80,9 +80,23 @@ pub(super) fn summarize_day(counts: &Counts, times_s: Range<u64>) -> Summary {
     counts.summary(Timestamp::range_from_secs(times_s), parts)
 }
 
+/// Returns the stand-in for summaries that can't be read. It makes each sum's bill incomplete.
+pub(super) fn summarize_loss(times_s: Range<u64>) -> Summary {
+    let period = Timestamp::range_from_secs(times_s);
+    Counts::default()
+        .summary(period, Parts::BILL)
+        .with_lost_bill()
+}
+
+fn overlap(left: &Range<u64>, right: &Range<u64>) -> Option<Range<u64>> {
+    Some(left.start.max(right.start)..left.end.min(right.end)).filter(|both| !both.is_empty())
+}
+
 /// The summaries on disk. Empty if there is no disk quota, or if the disk failed at startup.
 #[derive(Default)]
 pub(super) struct Store {
+    /// True if there is a disk quota. Then a missing archive is unreadable.
+    has_quota: bool,
     /// The minutes, hours and days.
     archive: Option<Mutex<Archive>>,
     bills: Option<Mutex<Archive>>,
@@ -101,6 +115,10 @@ fn open_archive(folder: &Path, series: &[Series], bytes_max: u64) -> Option<Mute
     archive.ok().map(Mutex::new)
 }
 
+fn warn_unreadable(error: &impl std::fmt::Display) {
+    tracing::warn!(%error, "some stored traffic statistics can't be read");
+}
+
 impl Store {
     pub(super) fn open(folder: &Path, bytes_max: u64) -> Self {
         if bytes_max == 0 {
@@ -108,6 +126,7 @@ impl Store {
         }
         let (limited, bills) = SERIES.split_at(BILLS);
         Self {
+            has_quota: true,
             archive: open_archive(folder, limited, bytes_max),
             bills: open_archive(folder, bills, u64::MAX),
             days: Mutex::default(),
@@ -214,7 +233,7 @@ impl Store {
         }
     }
 
-    /// Adds up the summaries that the previous series has for an hour or a day.
+    /// Adds up the summaries that the previous series have for an hour or a day.
     fn close(&self, series: usize, times_s: Range<u64>) {
         let parts = match series {
             DAYS => DAY_PARTS,
@@ -222,9 +241,10 @@ impl Store {
             _ => Parts::ALL,
         };
         let mut counts = Counts::default();
-        let mut from_s = None;
-        self.read_series(series - 1, times_s.clone(), parts, &mut |_, summary| {
-            from_s.get_or_insert(summary.from_s);
+        let mut from_s = None::<u64>;
+        let previous = (0..series).rev();
+        self.cover(previous, times_s.clone(), parts, &mut |summary| {
+            from_s = Some(from_s.unwrap_or(u64::MAX).min(summary.from_s));
             counts.add(summary);
         });
 
@@ -236,43 +256,69 @@ impl Store {
         }
     }
 
+    /// Also true if the series can't be opened, so that no period gets a second summary.
     fn has_summary(&self, series: usize, times_s: Range<u64>) -> bool {
         let mut has_record = false;
-        self.read_records(series, times_s, &mut |_, _| has_record = true);
-        has_record
+        let lost = self.read_records(series, times_s, &mut |_, _| has_record = true);
+        has_record || lost.is_none()
     }
 
-    /// Calls `each` with the time and the bytes of each record. Errors are logged and skipped.
-    fn read_records(&self, series: usize, times_s: Range<u64>, each: &mut dyn FnMut(u64, &[u8])) {
+    /// Calls `each` with the time and the bytes of each record. Returns the times that unreadable
+    /// records can have, or `None` if the series can't be opened.
+    fn read_records(
+        &self,
+        series: usize,
+        times_s: Range<u64>,
+        each: &mut dyn FnMut(u64, &[u8]),
+    ) -> Option<Vec<Range<u64>>> {
         let Some((archive, index)) = self.lock_series(series) else {
-            return;
+            return (!self.has_quota).then(Vec::new);
         };
         let selected = archive.select(index, Timestamp::range_from_secs(times_s));
         // The archive is not locked while its files are read.
         drop(archive);
 
-        let errors = match selected {
-            Ok(selected) => selected.read(|time, record| each(time.as_secs(), record)),
-            Err(error) => vec![error],
-        };
-        for error in errors {
-            tracing::warn!(%error, "some stored traffic statistics can't be read");
+        let selected = selected.inspect_err(warn_unreadable).ok()?;
+        let mut lost = Vec::new();
+        for unreadable in selected.read(|time, record| each(time.as_secs(), record)) {
+            warn_unreadable(&unreadable.error);
+            lost.push(unreadable.times_s);
         }
+        Some(lost)
     }
 
-    /// Calls `each` with the time and the summary of each record.
+    /// Calls `each` with the time and the summary of each record. Returns the periods whose
+    /// summaries may be unreadable.
     fn read_series(
         &self,
         series: usize,
         times_s: Range<u64>,
         parts: Parts,
         each: &mut dyn FnMut(u64, &Summary),
-    ) {
+    ) -> Vec<Range<u64>> {
+        let mut lost = Vec::new();
         let mut decode = |time_s: u64, record: &[u8]| match Summary::decode(record, parts) {
             Ok(summary) => each(time_s, &summary),
-            Err(error) => tracing::warn!(%error, "some stored traffic statistics can't be read"),
+            Err(error) => {
+                warn_unreadable(&error);
+                lost.push(time_s..time_s + 1);
+            }
         };
-        self.read_records(series, times_s, &mut decode);
+        match self.read_records(series, times_s.clone(), &mut decode) {
+            Some(unreadable) => lost.extend(unreadable),
+            None => lost.push(times_s.clone()),
+        }
+
+        let lost = lost.iter().filter_map(|lost| overlap(lost, &times_s));
+        if series == MINUTES {
+            return lost.collect();
+        }
+        // The record of an hour or a day has the time of its start, and is written after its end.
+        let length_s = LENGTHS_S[series];
+        let closed_s = Timestamp::now().as_secs() / length_s * length_s;
+        let round_up = |time_s: u64| time_s.min(closed_s).next_multiple_of(length_s);
+        lost.map(|lost| round_up(lost.start)..round_up(lost.end))
+            .collect()
     }
 
     /// Calls `each` with non-overlapping summaries that cover `times_s`, preferring the longest
@@ -295,24 +341,47 @@ impl Store {
         // A bill stands in for a day that was deleted for room.
         let first_minute_s = times_s.start / MINUTE_S * MINUTE_S;
         let full_range = first_minute_s..times_s.end;
-        let mut gaps = vec![full_range];
-        for series in [DAYS, BILLS, HOURS, MINUTES] {
-            if LENGTHS_S[series] > length_max_s || (series == BILLS && !parts.bill) {
-                continue;
-            }
+        let series = [DAYS, BILLS, HOURS, MINUTES].into_iter().filter(|series| {
+            LENGTHS_S[*series] <= length_max_s && (*series != BILLS || parts.bill)
+        });
+        self.cover(series, full_range, parts, each);
+    }
+
+    /// Covers `times_s` with the summaries of these series, each filling the gaps of those before.
+    /// A bill also gets a [stand-in](summarize_loss) for unreadable times that no series covers.
+    fn cover(
+        &self,
+        all_series: impl Iterator<Item = usize>,
+        times_s: Range<u64>,
+        parts: Parts,
+        each: &mut dyn FnMut(&Summary),
+    ) {
+        let mut gaps = vec![times_s];
+        let mut lost = Vec::new();
+        for series in all_series {
             for gap in std::mem::take(&mut gaps) {
-                gaps.extend(self.fill_gap(series, gap, parts, each));
+                gaps.extend(self.fill_gap(series, gap, parts, each, &mut lost));
+            }
+        }
+
+        if parts.bill {
+            for gap in &gaps {
+                if let Some(uncovered) = lost.iter().find_map(|lost| overlap(lost, gap)) {
+                    each(&summarize_loss(uncovered));
+                }
             }
         }
     }
 
-    /// Calls `each` with the summaries of a series that lie in `gap`. Returns the remaining gaps.
+    /// Calls `each` with the summaries of a series that lie in `gap`. Returns the remaining gaps,
+    /// and adds the unreadable periods to `lost`.
     fn fill_gap(
         &self,
         series: usize,
         gap: Range<u64>,
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
+        lost: &mut Vec<Range<u64>>,
     ) -> Vec<Range<u64>> {
         // An hour or a day must lie fully inside the gap. A minute only has to begin in it.
         let length_s = LENGTHS_S[series];
@@ -329,13 +398,15 @@ impl Store {
         let mut remaining = Vec::new();
         let mut covered_to_s = gap.start;
         if first_s < end_s {
-            self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
-                each(summary);
-                if covered_to_s < time_s {
-                    remaining.push(covered_to_s..time_s);
-                }
-                covered_to_s = covered_to_s.max(time_s + length_s);
-            });
+            let unreadable =
+                self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
+                    each(summary);
+                    if covered_to_s < time_s {
+                        remaining.push(covered_to_s..time_s);
+                    }
+                    covered_to_s = covered_to_s.max(time_s + length_s);
+                });
+            lost.extend(unreadable);
         }
         if covered_to_s < gap.end {
             remaining.push(covered_to_s..gap.end);
@@ -524,5 +595,56 @@ mod tests {
         drop(upgraded);
         std::fs::remove_dir_all(folder.path().join(SERIES[DAYS].name)).unwrap();
         assert_eq!(bill(&store(folder.path()), 390), ["(unknown) 1", "paid 1"]);
+    }
+
+    fn is_incomplete(store: &Store, times_s: Range<u64>) -> bool {
+        let mut counts = Counts::default();
+        store.read(DAY_S, times_s, Parts::BILL, &mut |summary| {
+            counts.add(summary)
+        });
+        counts.bill.is_incomplete
+    }
+
+    /// Changes a byte in the middle of the only file of a series.
+    fn damage(folder: &Path, series: usize) {
+        let mut files = std::fs::read_dir(folder.join(SERIES[series].name)).unwrap();
+        let path = files.next().unwrap().unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    }
+
+    #[test]
+    fn a_damaged_minute_makes_the_bill_incomplete_also_after_it_was_added_up() {
+        let folder = tempfile::tempdir().unwrap();
+        for minute in 0..5 {
+            add_billed(&store(folder.path()), FIRST_S + minute * MINUTE_S);
+        }
+        let day = FIRST_S..FIRST_S + DAY_S;
+        assert!(!is_incomplete(&store(folder.path()), day.clone()));
+
+        damage(folder.path(), MINUTES);
+        let store = store(folder.path());
+        assert!(is_incomplete(&store, day.clone()));
+        add_billed(&store, day.end - MINUTE_S);
+        assert!(is_incomplete(&store, day.clone()));
+        assert!(!is_incomplete(&store, day.end + HOUR_S..day.end + DAY_S));
+    }
+
+    #[test]
+    fn an_unreadable_day_is_a_gap_unless_its_bill_covers_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = store(folder.path());
+        let day = FIRST_S..FIRST_S + DAY_S;
+        let (mut archive, index) = store.lock_series(DAYS).unwrap();
+        let time = Timestamp::from_secs(FIRST_S);
+        archive.append(index, time, b"damaged").unwrap();
+        drop(archive);
+        assert!(is_incomplete(&store, day.clone()));
+
+        let bill = Counts::default().summary(Timestamp::range_from_secs(day.clone()), Parts::BILL);
+        store.append(BILLS, FIRST_S, &bill);
+        assert!(!is_incomplete(&store, day));
     }
 }

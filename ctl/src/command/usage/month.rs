@@ -273,7 +273,9 @@ fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
         ));
     }
     if report.incomplete {
-        gaps.push("requests are missing: the bill of a node has too many rows".to_owned());
+        gaps.push(
+            "requests are missing: the statistics of a node are damaged or too large".to_owned(),
+        );
     }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
@@ -305,7 +307,7 @@ mod tests {
     fn an_incomplete_bill_has_a_gap() {
         let report = json!({"from_s": 1, "to_s": 900, "items": [], "incomplete": true});
         let report: AdmittedReport = serde_json::from_value(report).unwrap();
-        assert!(describe_gaps(&report, &NodeNames::default())[0].contains("too many rows"));
+        assert!(describe_gaps(&report, &NodeNames::default())[0].contains("damaged"));
     }
 
     #[test]

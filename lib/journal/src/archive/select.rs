@@ -8,6 +8,7 @@ use super::SeriesStore;
 use crate::{
     Error,
     files::{Files, OpenFile, Sequential},
+    frame::LENGTH_BYTES,
     segment::{self, RECORD, Stop},
 };
 
@@ -25,6 +26,18 @@ struct OpenSegment {
     file: Arc<dyn OpenFile>,
     /// True for the newest segment of the series, which may be written at the same time.
     is_newest: bool,
+    /// The times that its records can have.
+    times_s: Range<u64>,
+    lateness_s: u64,
+}
+
+/// The part of a file that can't be read.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The reason.
+    pub error: Error,
+    /// The times that its records can have, in Unix seconds.
+    pub times_s: Range<u64>,
 }
 
 impl SeriesStore {
@@ -51,6 +64,11 @@ impl SeriesStore {
                 path,
                 file,
                 is_newest: index + 1 == self.segments.len(),
+                times_s: segment.first_s.saturating_sub(lateness_s)
+                    ..self
+                        .end_s(index)
+                        .map_or(u64::MAX, |end_s| end_s.saturating_add(1)),
+                lateness_s,
             });
         }
         Ok(Selection { segments, times_s })
@@ -58,36 +76,45 @@ impl SeriesStore {
 }
 
 impl Selection {
-    /// Calls `each` with the time and content of each record, in storage order. Returns an error
-    /// for each file that can't be read to its end; the rest of such a file is skipped.
-    pub fn read(&self, mut each: impl FnMut(Timestamp, &[u8])) -> Vec<Error> {
-        let mut errors = Vec::new();
+    /// Calls `each` with the time and content of each record, in storage order. Returns the rest of
+    /// each file that can't be read to its end.
+    pub fn read(&self, mut each: impl FnMut(Timestamp, &[u8])) -> Vec<Unreadable> {
+        let mut unreadable = Vec::new();
         for segment in &self.segments {
-            if let Err(error) = self.read_segment(segment, &mut each) {
-                errors.push(error);
+            let mut times_s = segment.times_s.clone();
+            let result = segment.read(|time_s, record| {
+                times_s.start = time_s.saturating_sub(segment.lateness_s);
+                if self.times_s.contains(&time_s) {
+                    each(Timestamp::from_secs(time_s), record);
+                }
+            });
+            if let Err(error) = result {
+                unreadable.push(Unreadable { error, times_s });
             }
         }
-        errors
+        unreadable
     }
+}
 
-    fn read_segment(
-        &self,
-        segment: &OpenSegment,
-        each: &mut impl FnMut(Timestamp, &[u8]),
-    ) -> Result<(), Error> {
+impl OpenSegment {
+    fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Result<(), Error> {
         let mut bytes = Vec::new();
-        Sequential::new(segment.file.clone())
+        Sequential::new(self.file.clone())
             .read_to_end(&mut bytes)
-            .map_err(|error| Error::io(&segment.path, &error))?;
+            .map_err(|error| Error::io(&self.path, &error))?;
 
         let mut offset = 0;
         loop {
-            let (payload, position) = match segment::next_frame(segment.number, &bytes, offset) {
+            let (payload, position) = match segment::next_frame(self.number, &bytes, offset) {
                 Ok(frame) => frame,
                 // The last record is being written, or its write was interrupted.
-                Err(Stop::Torn(_)) if segment.is_newest => return Ok(()),
+                Err(Stop::Torn(_))
+                    if self.is_newest && !has_next_frame(self.number, &bytes, offset) =>
+                {
+                    return Ok(());
+                }
                 Err(Stop::Torn(reason)) => {
-                    return Err(Error::damaged_at(&segment.path, offset, reason));
+                    return Err(Error::damaged_at(&self.path, offset, reason));
                 }
                 Err(Stop::End) => return Ok(()),
             };
@@ -96,10 +123,20 @@ impl Selection {
             // Skip the header, and any record kinds that newer versions may add.
             if let Some((&RECORD, payload)) = payload.split_first()
                 && let Some((time_s, record)) = payload.split_first_chunk::<8>()
-                && self.times_s.contains(&u64::from_le_bytes(*time_s))
             {
-                each(Timestamp::from_secs(u64::from_le_bytes(*time_s)), record);
+                each(u64::from_le_bytes(*time_s), record);
             }
         }
     }
+}
+
+/// True if a valid frame follows the invalid one at byte `at`. Then that one is damaged, because an
+/// interrupted write is always the last.
+pub(super) fn has_next_frame(number: u64, bytes: &[u8], at: u64) -> bool {
+    let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..));
+    rest.and_then(<[u8]>::first_chunk::<LENGTH_BYTES>)
+        .is_some_and(|length| {
+            let next = at + LENGTH_BYTES as u64 + u64::from(u32::from_le_bytes(*length));
+            segment::next_frame(number, bytes, next).is_ok()
+        })
 }

@@ -239,7 +239,8 @@ fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
         .unwrap()
         .read(|time, _| found.push(time.as_secs()));
     assert!(
-        matches!(&errors[..], [Error::Damaged { file, .. }] if *file == damaged),
+        errors.len() == 1
+            && matches!(&errors[0].error, Error::Damaged { file, .. } if *file == damaged),
         "{errors:?}"
     );
     assert!(

@@ -73,7 +73,7 @@ impl BillPart {
         part
     }
 
-    /// Returns the stand-in for a bill that is too large to read.
+    /// Returns the stand-in for a bill that is damaged or too large.
     pub(super) fn incomplete() -> Self {
         Self {
             is_incomplete: true,
@@ -123,6 +123,23 @@ impl BillPart {
             && self.groups.len() == self.routes.len()
             && self.names.has_positions(&self.groups)
             && self.names.has_positions(&self.routes)
+    }
+}
+
+impl Summary {
+    /// Replaces the bill by an empty one that says that requests are missing.
+    #[must_use]
+    pub fn with_lost_bill(self) -> Self {
+        Self {
+            bill: Some(BillPart::incomplete()),
+            ..self
+        }
+    }
+
+    /// True if the summary has a bill in which requests are missing.
+    #[must_use]
+    pub fn has_incomplete_bill(&self) -> bool {
+        self.bill.as_ref().is_some_and(|bill| bill.is_incomplete)
     }
 }
 

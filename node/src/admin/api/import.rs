@@ -75,6 +75,7 @@ async fn attempt(
         expect,
         lines,
         mut errors,
+        error_code,
         key_holder,
         mut result,
     } = Plan::new(&config, secrets, request, visibility, has_level_4);
@@ -90,7 +91,7 @@ async fn attempt(
     }
     errors.extend(violations);
     if !errors.is_empty() {
-        return Err(refuse(errors, &lines));
+        return Err(refuse(errors, &lines).with_code(error_code.unwrap_or("invalid")));
     }
 
     if let Some(consumer) = key_holder {

@@ -142,6 +142,14 @@ impl ApiError {
         self.is_conflict() || self.status == StatusCode::PRECONDITION_FAILED
     }
 
+    /// Replaces the code. The status stays.
+    pub(crate) fn with_code(self, code: &str) -> Self {
+        Self {
+            code: code.to_owned(),
+            ..self
+        }
+    }
+
     /// Replaces the violations. The detail stays.
     pub(crate) fn map_violations(
         mut self,

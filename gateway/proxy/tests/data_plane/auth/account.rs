@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use gateway_proxy::Settings;
 use model::{Config, Kind, Name, Revision, api::TapFilter, cluster::Secret, config::Secrets};
 use policies_auth::Rotations;
@@ -369,5 +370,38 @@ async fn a_team_serves_only_its_own_consumers_and_only_at_its_hosts() {
     for request in [USAGE, KEYS, ROTATE] {
         let request = request.replace("/me/", "/pay.me/");
         assert_eq!(call(&gateway, &request, 1).await.status, 403, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn a_foreign_page_cannot_rotate_a_key_that_the_browser_sends_by_itself() {
+    let origin = Origin::with_body("ok").await;
+    let key = issued_key(1);
+    let in_cookie = json!({"type": "api-key", "in": {"cookie": "key"}});
+    let cookie = format!("Cookie: key={key}");
+    let encoded = STANDARD.encode(format!("acme:{key}"));
+    let basic = format!("Authorization: Basic {encoded}");
+    let in_header = format!("X-Api-Key: {key}");
+    let cors = json!({"type": "cors", "origins": ["https://b.example"]});
+    let own = "Sec-Fetch-Site: same-origin";
+    let foreign = "Sec-Fetch-Site: cross-site\r\nOrigin: https://b.example";
+
+    // This gateway has no cluster, so a permitted rotation gets 503.
+    for (keys, credential, foreign_status) in [
+        (in_cookie, cookie, 403),
+        (json!({"type": "basic"}), basic, 403),
+        (json!({"type": "api-key"}), in_header, 503),
+    ] {
+        let objects = [
+            (Kind::Policy, "keys", keys),
+            (Kind::Policy, "pages", cors.clone()),
+            (Kind::Route, "api", route("/api", &["pages", "keys", "me"])),
+        ];
+        let gateway = start_api(settings(), &origin, &objects);
+        for (page, status) in [(own, 503), (foreign, foreign_status)] {
+            let lines = format!("Host: a\r\n{credential}\r\n{page}");
+            let response = send(&gateway, ROTATE, &lines).await;
+            assert_eq!(response.status, status, "{lines}");
+        }
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct Plan {
     pub(super) lines: Lines,
     /// The first error of each bad row.
     pub(super) errors: Vec<Violation>,
+    /// The code of the refusal, if an error has a more precise one than `invalid`.
+    pub(super) error_code: Option<&'static str>,
     /// A consumer that gets a key.
     pub(super) key_holder: Option<Name>,
     pub(super) result: ImportResult,
@@ -68,6 +70,7 @@ impl Plan {
             fingerprints: Vec::new(),
             existing_keys: 0,
             revoked_lines: Vec::new(),
+            error_code: None,
         };
 
         let mut errors = Vec::new();
@@ -145,6 +148,7 @@ struct Planner<'a> {
     fingerprints: Vec<Fingerprint>,
     existing_keys: usize,
     revoked_lines: Vec<usize>,
+    error_code: Option<&'static str>,
 }
 
 impl<'a> Planner<'a> {
@@ -176,14 +180,17 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the existing consumer that gets the key of a row.
-    fn find_consumer(&self, row: &ImportRow) -> Result<Name, String> {
+    fn find_consumer(&mut self, row: &ImportRow) -> Result<Name, String> {
         if !row.groups.is_empty() || !row.labels.is_empty() {
             return Err("groups and labels have no effect with keys_only".to_owned());
         }
         let text = row.consumer.as_str();
         match self.config.consumers.get_key_value(text) {
             Some((name, _)) if self.visibility.includes(text) => Ok(name.clone()),
-            _ => Err(describe_missing(Kind::Consumer, text)),
+            _ => {
+                self.error_code = Some("not_found");
+                Err(describe_missing(Kind::Consumer, text))
+            }
         }
     }
 
@@ -263,6 +270,7 @@ impl<'a> Planner<'a> {
                 KeyStatus::Settled
             }
             Some(stored) => {
+                self.error_code = Some("conflict");
                 return Err(format!(
                     "this key already exists: {}, of the consumer {}",
                     stored.id(),
@@ -372,6 +380,7 @@ impl<'a> Planner<'a> {
             expect,
             lines: Lines(lines),
             errors,
+            error_code: self.error_code,
             key_holder: new_keys.first().map(|key| key.consumer.clone()),
             result,
         }

@@ -291,3 +291,21 @@ fn the_violation_of_a_consumer_gets_its_line() {
         ]
     );
 }
+
+#[test]
+fn an_unknown_consumer_and_a_key_of_another_one_have_their_own_codes() {
+    let mut config = seller();
+    import(&mut config, &request(json!([{"consumer": "b", "key": 1}])));
+    for (row, code) in [
+        (json!({"consumer": "c", "key": 2}), Some("not_found")),
+        (json!({"consumer": "acme", "key": 1}), Some("conflict")),
+        (json!({"consumer": "acme", "key": 2, "ttl": "0s"}), None),
+    ] {
+        let file = ImportRequest {
+            keys_only: true,
+            ..request(json!([row]))
+        };
+        let plan = plan(&config, &file);
+        assert_eq!((plan.errors.len(), plan.error_code), (1, code));
+    }
+}
