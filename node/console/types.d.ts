@@ -9,9 +9,11 @@ export type AdmittedReport = {
   crashes?: Array<Crash>;
   former?: Array<FormerNode>;
   from_s?: number;
+  incomplete?: boolean;
   items: Array<ConsumerRequests>;
   left?: Array<NodeId>;
   lost?: Array<LostNode>;
+  restores?: Array<RestoreGap>;
   silent?: Array<NodeId>;
   to_s: number;
   unassigned?: number;
@@ -174,11 +176,14 @@ export type Consumer = {
 };
 
 export type ConsumerRequests = {
+  abandoned: number;
   admitted: number;
   consumer: string;
   failed: number;
+  group?: string;
   labels?: Record<string, string>;
   refused: number;
+  route?: string;
 };
 
 export type Counts = {
@@ -412,6 +417,18 @@ export type Impact = {
   usual: number;
 };
 
+export type ImportResult = {
+  changed: boolean;
+  existing_consumers: number;
+  existing_keys: number;
+  lagging?: Array<NodeId>;
+  new_consumers: number;
+  new_keys: number;
+  revision: Revision;
+  revoked_keys: number;
+  warnings?: Array<string>;
+};
+
 export type JoinResult = {
   cluster_id: string;
   node_id: NodeId;
@@ -431,15 +448,20 @@ export type Key = {
   hint: string;
   issued_at_s: number;
   label?: string;
+  origin?: KeyOrigin;
   pepper?: number;
+  replaced_by?: string;
+  replaces?: string;
 };
+
+export type KeyOrigin = "created" | "imported" | "rotated" | "self_service";
 
 export type KeyRotation = {
   new_expires_at_s?: number;
   old_expires_at_s: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team" | "site" | "address_list";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team" | "site" | "address_list" | "key_import";
 
 export type KubernetesOrigin = {
   created_s: number;
@@ -935,6 +957,11 @@ export type ResponseHeaderChanges = {
   set?: Record<string, string | number | boolean>;
 };
 
+export type RestoreGap = {
+  from_s: number;
+  to_s: number;
+};
+
 export type Revision = number;
 
 export type Role = "registrar" | "viewer" | "operator" | "admin";
@@ -1215,6 +1242,7 @@ export type TrafficReport = {
   left?: Array<NodeId>;
   more?: number;
   nodes: Array<NodeId>;
+  restores?: Array<RestoreGap>;
   rows: Array<TrafficRow>;
   silent?: Array<NodeId>;
   to_s: number;
