@@ -90,10 +90,21 @@ def interrupt(node: Node, command: str, *files: str) -> None:
     wait_until("the node listens", lambda: node.has("admin.sock"))
     Path("sync-ms").write_text("500")
     words = ["gwctl", "cluster", *command.split(), "--data", node.data]
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as client:
-        wait_until(f"the node has written {files}", lambda: all(map(node.has, files)))
-        node.kill()
-        client.kill()
+
+    def try_command() -> bool:
+        """False if the node refuses the command, as it does until it has opened its log."""
+        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as client:
+            wait_until("the command has an effect", lambda: is_written() or client.poll() is not None)
+            if not is_written():
+                return False
+            node.kill()
+            client.kill()
+            return True
+
+    def is_written() -> bool:
+        return all(map(node.has, files))
+
+    wait_until(f"the node has written {files}", try_command)
     Path("sync-ms").unlink()
     assert all(map(node.has, files)), f"the node has already removed one of {files}"
 
