@@ -234,9 +234,10 @@ impl Account {
     }
 
     fn rotate(&self, consumer: &Name, exchange: &Exchange<'_>) -> Result<Verdict, Refusal> {
-        // A token never sets `caller.key`, not even if it was issued for a key.
+        // A token that was issued for a key expires soon, so it must not yield a new key.
         let caller = exchange.caller.as_ref();
         let key = caller
+            .filter(|caller| caller.has_sent_key)
             .and_then(|caller| exchange.directory.key_named(caller.key.as_deref()?))
             .filter(|key| key.consumer == *consumer)
             .ok_or_else(|| denied("Send the API key that you want to replace."))?;

@@ -257,6 +257,7 @@ pub(super) fn identify_owner<'a>(
     let mut caller = exchange.caller.clone().unwrap_or_default();
     caller.identify(name, consumer)?;
     caller.key = Some(key.id().into());
+    caller.has_sent_key = true;
     exchange.directory.record_use(key, exchange.now);
     Ok(caller)
 }

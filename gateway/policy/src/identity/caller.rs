@@ -43,8 +43,10 @@ pub struct Caller<'a> {
     /// The groups of the consumer in the order of its config, and then the groups of the token.
     /// All of them are in the config.
     pub groups: Cow<'a, [Name]>,
-    /// The id of the API key in the request, if it has one.
+    /// The id of the API key in the request, or of the key for which its token was issued.
     pub key: Option<CompactString>,
+    /// True if the request has that key itself, and not only a token for it.
+    pub has_sent_key: bool,
     /// The verified access token of the request, if it has one.
     pub token: Option<Arc<AccessToken>>,
     /// The first policy that has accepted a credential of the request. This is a copy of its name,
@@ -136,6 +138,7 @@ impl<'a> Caller<'a> {
             consumer: self.consumer.clone(),
             groups: Cow::Owned(self.groups.to_vec()),
             key: self.key.clone(),
+            has_sent_key: self.has_sent_key,
             token: self.token.clone(),
             found_by: self.found_by.clone(),
             has_checked_authorization: self.has_checked_authorization,
