@@ -1,14 +1,6 @@
-//! Reads the monthly bill with `gwctl usage --month`.
+//! The monthly bill, as tests compare it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    process::Command,
-};
-
-use serde_json::Value;
-use tempfile::TempDir;
-
-use crate::{Admin, gwctl::Gwctl};
+use std::{collections::BTreeMap, process::Command};
 
 /// How the requests of a consumer are split into rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,15 +31,6 @@ impl Split {
     pub(crate) fn has_route(self) -> bool {
         matches!(self, Self::Route | Self::GroupAndRoute)
     }
-
-    fn options(self) -> &'static str {
-        match self {
-            Self::Consumer => "",
-            Self::Group => "--by group",
-            Self::Route => "--by route",
-            Self::GroupAndRoute => "--by group,route",
-        }
-    }
 }
 
 /// The key of a row. The fields by which the bill is not split are empty.
@@ -61,22 +44,6 @@ pub struct BillRow {
     pub route: String,
 }
 
-impl BillRow {
-    fn from_item(item: &Value) -> Self {
-        let text = |field: &str| item[field].as_str().unwrap_or_default();
-        let mut groups: Vec<String> = match text("group") {
-            "" | "(none)" => Vec::new(),
-            names => names.split('+').map(str::to_owned).collect(),
-        };
-        groups.sort();
-        Self {
-            consumer: text("consumer").to_owned(),
-            groups,
-            route: text("route").to_owned(),
-        }
-    }
-}
-
 /// The bill of a test run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bill {
@@ -84,45 +51,6 @@ pub struct Bill {
     pub admitted: BTreeMap<BillRow, u64>,
     /// The warnings with which `gwctl` has reported a gap.
     pub warnings: Vec<String>,
-}
-
-impl Bill {
-    /// Reads the bill from a node. Near the end of a month, adds up the bills of both months,
-    /// because the run may cross it, and a node's clock may be wrong.
-    ///
-    /// # Errors
-    ///
-    /// Returns the output of `gwctl` if it has printed no bill.
-    pub fn read(admin: &Admin, split: Split) -> Result<Self, String> {
-        let dir = TempDir::new().expect("a temporary directory");
-        let gwctl = Gwctl::new(dir.path());
-        let mut bill = Self::default();
-        for month in BTreeSet::from(["1 day ago", "1 day"].map(month_at)) {
-            let line = format!("usage --month {month} {} -o json", split.options());
-            let mut command = gwctl.command(&line);
-            command.arg("--socket").arg(admin.socket());
-            let output = Gwctl::finish(command, "");
-            let report: Value = serde_json::from_str(&output.out).unwrap_or_default();
-            let Some(items) = report["items"].as_array() else {
-                return Err(format!("{line}: {output:?}"));
-            };
-
-            // The warning about a month without statistics is no gap of the run.
-            if report["from_s"].is_null() {
-                continue;
-            }
-            for item in items {
-                let admitted = bill.admitted.entry(BillRow::from_item(item)).or_default();
-                *admitted += item["admitted"].as_u64().unwrap_or_default();
-            }
-            if output.code != 0 {
-                let lines = output.err.lines();
-                let warnings = lines.filter(|line| line.starts_with("Warning:"));
-                bill.warnings.extend(warnings.map(str::to_owned));
-            }
-        }
-        Ok(bill)
-    }
 }
 
 /// Returns a month in UTC, such as `2026-11`. `time` is a text for `date -d`, such as `now`.

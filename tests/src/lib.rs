@@ -8,6 +8,7 @@ pub mod admin;
 pub mod advice;
 mod balancer;
 pub mod bill;
+mod bill_reader;
 pub mod cluster;
 pub mod dns;
 pub mod docker;

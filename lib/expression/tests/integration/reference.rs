@@ -89,7 +89,8 @@ fn the_frequent_expressions_compile() {
         .response()
         .value("body")
         .value("now")
-        .value("caller.groups");
+        .value("caller.groups")
+        .value("caller.labels");
     let rows = rows("| to | write |");
     assert!(rows.len() > 10);
     for row in rows {

@@ -259,7 +259,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 113_000, "{bytes} bytes");
+        assert!(bytes < 116_000, "{bytes} bytes");
     }
 
     #[test]

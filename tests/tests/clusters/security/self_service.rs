@@ -78,11 +78,12 @@ fn a_customer_rotates_its_key_within_limits_and_only_with_a_quorum() {
         assert!(!node.log_text().contains(&newest));
     }
 
-    cluster.gwctl(&["cluster", "freeze", "a secret merger"]);
+    let freeze = json!({"reason": "a secret merger"});
+    admin.must("PUT", "/v1/cluster/freeze", &freeze);
     let frozen = rotate(proxy, &of_bob);
     assert_eq!(frozen.status, 503);
     assert!(!frozen.json().to_string().contains("merger"));
-    cluster.gwctl(&["cluster", "unfreeze"]);
+    admin.must("DELETE", "/v1/cluster/freeze", &Value::Null);
 
     for index in cluster.others(follower) {
         cluster.nodes[index].kill();
