@@ -180,3 +180,38 @@ fn the_script_for_kong_has_one_table_with_each_key_unchanged() {
     assert_eq!(pairs[..4], keys.map(|key| format!("ann {key}")));
     assert_eq!(pairs[4..], [format!("bob {KEY}")]);
 }
+
+#[test]
+fn a_key_with_the_format_of_the_random_keys_passes_unless_it_is_a_placeholder() {
+    let text = "name,key\na,KEY+/a1\nb,KEYb2c3\nc,KEYd4e5\n\
+                9f0c2b7e-0f5d-4a57-8a6e-2b2f4f0f8c1d,ZsyAWirrEESKdYItBsd2\n\
+                d,/abc/7Zx4Tm2q9LwB7v1\ne,changeme\nf,PutYourApiKeyInThere\n\
+                g,ask_the_sales_people\n";
+    let sheet = read_default(text).unwrap();
+    assert_eq!(sheet.errors, []);
+    let vouched = sheet.rows.iter().filter(|row| row.verbatim);
+    assert_eq!(vouched.map(|row| row.line).collect::<Vec<_>>(), [5, 6]);
+    assert!(sheet.warnings[0].ends_with("same format (1 row): line 5"));
+
+    let verbatim = SheetOptions {
+        is_verbatim: true,
+        ..SheetOptions::default()
+    };
+    let sheet = read(text, &verbatim).unwrap();
+    assert!(sheet.warnings[0].ends_with("guess (3 rows): line 7, 8, 9"));
+
+    let alone = read_default("name,key\na,KEYb2c3\nb,ZsyAWirrEESKdYItBsd2").unwrap();
+    assert!(!alone.rows[1].verbatim);
+}
+
+#[test]
+fn rows_without_a_group_and_a_footer_are_named() {
+    let sheet = read_default("name,key,group\na,,free\na,KEY1,\nb,KEY2,\nTotal,,").unwrap();
+    assert_eq!(sheet.warnings.len(), 2);
+    assert!(sheet.warnings[0].ends_with("requires one (1 row): line 4"));
+    assert!(sheet.warnings[1].ends_with("Total (1 row): line 5"));
+
+    for text in ["name\na", "name,key\na,KEY"] {
+        assert!(read_default(text).unwrap().warnings.is_empty(), "{text}");
+    }
+}

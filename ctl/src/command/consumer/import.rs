@@ -96,7 +96,8 @@ impl Import {
             return Err(list_errors(refusal, sheet.errors));
         }
 
-        let result = result.map_err(|refusal| list_errors(refusal, Vec::new()))?;
+        let mut result = result.map_err(|refusal| list_errors(refusal, Vec::new()))?;
+        result.warnings.extend(sheet.warnings);
         let verb = if request.dry_run {
             "Would create"
         } else {

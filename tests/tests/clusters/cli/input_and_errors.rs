@@ -212,7 +212,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
         "kong-key-1\n\nkong-key-2\n",
     );
     assert!(
-        imported.code == 0 && imported.err.is_empty(),
+        imported.code == 0 && imported.err.contains("gets an additional key: acme"),
         "{}{}",
         imported.out,
         imported.err

@@ -24,7 +24,7 @@ use serde_json::json;
 
 use crate::{admin::api::keys, tokens};
 
-/// The maximum number of lines that a warning names.
+/// The maximum number of lines or consumers that a warning names.
 const LINES_SHOWN_MAX: usize = 20;
 /// What precedes the line in the path of a violation.
 const LINE_PREFIX: &str = "line ";
@@ -331,11 +331,16 @@ impl<'a> Planner<'a> {
         let mut lines = HashMap::new();
         let mut new_keys: Vec<Key> = Vec::new();
         let mut differing_lines = Vec::new();
+        let mut with_additional_keys = Vec::new();
         for (name, customer) in self.customers {
             if let Some(existing) = self.config.consumers.get(&name) {
                 result.existing_consumers += 1;
                 if customer.differs_from(&existing.spec) {
                     differing_lines.push(customer.first_line);
+                }
+                let has_keys = self.config.keys.of_consumer(&name).next().is_some();
+                if has_keys && !customer.new_keys.is_empty() {
+                    with_additional_keys.push(name);
                 }
             } else if customer.is_wanted {
                 result.new_consumers += 1;
@@ -375,6 +380,9 @@ impl<'a> Planner<'a> {
 
         differing_lines.sort_unstable();
         result.warnings = describe_ignored(&self.revoked_lines, &differing_lines);
+        result
+            .warnings
+            .extend(describe_additional_keys(&with_additional_keys));
         Plan {
             ops,
             expect,
@@ -487,6 +495,20 @@ fn describe_ignored(revoked_lines: &[usize], differing_lines: &[usize]) -> Vec<S
         }
     }
     warnings
+}
+
+/// Returns the warning about consumers that have keys and get more. The user may expect a rotation.
+fn describe_additional_keys(consumers: &[Name]) -> Option<String> {
+    let first = consumers.first()?;
+    let subject = match consumers.len() {
+        1 => "1 existing consumer gets".to_owned(),
+        count => format!("{count} existing consumers get"),
+    };
+    let names = list_first(consumers, LINES_SHOWN_MAX);
+    Some(format!(
+        "{subject} an additional key: {names}. The other keys still work. To list them, run \
+         `gwctl key list --consumer {first}`"
+    ))
 }
 
 /// Returns the fingerprint of a key. It uses the only pepper that no rotation replaces.

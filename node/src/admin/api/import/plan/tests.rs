@@ -309,3 +309,16 @@ fn an_unknown_consumer_and_a_key_of_another_one_have_their_own_codes() {
         assert_eq!((plan.errors.len(), plan.error_code), (1, code));
     }
 }
+
+#[test]
+fn an_additional_key_of_an_existing_consumer_gets_a_warning() {
+    let mut config = seller();
+    let first = request(json!([{"consumer": "acme", "key": 1}]));
+    assert!(import(&mut config, &first).warnings.is_empty());
+    assert!(import(&mut config, &first).warnings.is_empty());
+
+    let rows = json!([{"consumer": "acme", "key": 2}, {"consumer": "b", "key": 3}]);
+    let warnings = import(&mut config, &request(rows)).warnings;
+    assert!(warnings[0].starts_with("1 existing consumer gets an additional key: acme."));
+    assert!(warnings[0].ends_with("`gwctl key list --consumer acme`"));
+}
