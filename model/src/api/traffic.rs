@@ -314,7 +314,7 @@ pub struct Crash {
 pub struct ConsumerRequests {
     /// The name of the consumer.
     pub consumer: String,
-    /// The labels that the consumer has now.
+    /// The labels of the consumer. A deleted one has its last labels, while the history has them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// With `by=group`: the groups that the consumer had during these requests, as `paid`,

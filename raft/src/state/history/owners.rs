@@ -1,9 +1,18 @@
 //! The history as one owner sees it. The changes of other owners neither conflict with its base
 //! revision, nor make that revision too old.
 
-use std::{cell::LazyCell, collections::BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeSet, HashMap},
+};
 
-use model::{Config, Kind, Name, Op, Owner, Revision, owner::team_prefix, team::TEAMS_MAX};
+use model::{
+    Config, Kind, Name, Op, Owner, Revision, Visibility,
+    config::StoredObject,
+    event::{Subject, Verb},
+    owner::team_prefix,
+    team::TEAMS_MAX,
+};
 
 use super::{History, HistoryKey, Past, first_key};
 use crate::state::EPOCH_STRIDE;
@@ -63,6 +72,51 @@ impl Past {
     pub fn is_change_of(&self, owner: Owner<'_>, revision: Revision) -> bool {
         let event = self.history.event_of(revision);
         event.is_some_and(|event| event.owner() == owner) && revision > self.creation_of(owner)
+    }
+
+    /// Returns the last version of each deleted consumer whose deletion the history still has. A
+    /// team gets only its own consumers, and none of a former owner of their names.
+    pub fn deleted_consumers(&self, visibility: &Visibility) -> HashMap<&str, &StoredObject> {
+        let mut last_changes = HashMap::new();
+        // The keys are ordered by revision, so the last change of a consumer stays.
+        for ((revision, kind, name), old) in &self.history.old {
+            if *kind == Kind::Consumer && self.config.consumers.get(name).is_none() {
+                last_changes.insert(name, (*revision, old));
+            }
+        }
+
+        let mut deleted = HashMap::new();
+        for (name, (revision, old)) in last_changes {
+            let is_visible = visibility.is_all()
+                || (visibility.includes(name.as_str())
+                    && self.is_change_of(visibility.owner(), revision));
+            if let Some(old) = old
+                && is_visible
+                && self.is_deletion(name, revision)
+            {
+                deleted.insert(name.as_str(), old);
+            }
+        }
+        deleted
+    }
+
+    /// True if the last known change of a deleted consumer is its deletion. The history may have
+    /// dropped later changes.
+    fn is_deletion(&self, consumer: &Name, revision: Revision) -> bool {
+        let Some(event) = self.history.event_of(revision) else {
+            return false;
+        };
+        if self
+            .history
+            .newest_dropped_of(event.owner(), Kind::Consumer)
+            < revision
+        {
+            return true;
+        }
+        event.objects.contains(&Subject {
+            verb: Some(Verb::Delete),
+            ..Subject::object(Kind::Consumer, consumer)
+        })
     }
 
     /// True if the condition holds for the current config. It does not if the history has dropped a

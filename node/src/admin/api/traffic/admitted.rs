@@ -9,6 +9,7 @@
 //! one.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, HashSet},
     sync::Arc,
 };
@@ -71,21 +72,27 @@ pub(super) async fn admitted_requests(
 
     let view = View::new(&node, &call.caller, &config);
     let shown = show_rows(&rows, &query, &config, visibility);
-    let items = shown.rows().into_iter().map(|row| {
-        let entry = config.consumers.get(row.consumer);
-        let visible = entry.filter(|_| visibility.includes(row.consumer));
-        ConsumerRequests {
-            consumer: row.consumer.to_owned(),
-            labels: visible
-                .map(|entry| labels(&entry.spec, view))
-                .unwrap_or_default(),
-            group: query.is_by_group.then(|| row.groups.to_owned()),
-            route: query.is_by_route.then(|| row.route.to_owned()),
-            admitted: row.counts.admitted,
-            refused: row.counts.refused,
-            failed: row.counts.failed,
-            abandoned: row.counts.abandoned,
+    let past = cluster.consensus.past();
+    let deleted = LazyCell::new(|| past.deleted_consumers(visibility));
+    let find_labels = |name: &str| {
+        if !visibility.includes(name) {
+            return None;
         }
+        if let Some(entry) = config.consumers.get(name) {
+            return Some(labels(&entry.spec, view));
+        }
+        let last: Consumer = serde_json::from_slice(&deleted.get(name)?.doc).ok()?;
+        Some(labels(&last, view))
+    };
+    let items = shown.rows().into_iter().map(|row| ConsumerRequests {
+        consumer: row.consumer.to_owned(),
+        labels: find_labels(row.consumer).unwrap_or_default(),
+        group: query.is_by_group.then(|| row.groups.to_owned()),
+        route: query.is_by_route.then(|| row.route.to_owned()),
+        admitted: row.counts.admitted,
+        refused: row.counts.refused,
+        failed: row.counts.failed,
+        abandoned: row.counts.abandoned,
     });
 
     let partial = answers

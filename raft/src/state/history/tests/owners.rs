@@ -135,3 +135,34 @@ fn a_base_from_before_a_restore_is_a_conflict() {
     assert_eq!(accepts_base(&log, lost), [false; 3]);
     assert_eq!(accepts_base(&log, log.config.revision), [true; 3]);
 }
+
+#[test]
+fn a_deleted_consumer_has_its_last_version_but_not_for_a_later_team() {
+    let remove = |kind: Kind, object: &str| Op::Delete {
+        kind,
+        name: name(object),
+    };
+    let mut log = with_teams();
+    log.change(vec![put_empty(Kind::Consumer, "pay.c")]);
+    let labeled = log.change(vec![Op::Put {
+        kind: Kind::Consumer,
+        name: name("pay.c"),
+        doc: document::canonical(&json!({"labels": {"id": "pay.C"}})),
+    }]);
+    let last_change = |log: &Log, team: Option<&str>| {
+        let past = log.past();
+        let deleted = past.deleted_consumers(&model::Visibility::new(team.map(name)));
+        deleted.get("pay.c").map(|stored| stored.changed)
+    };
+    assert_eq!(last_change(&log, None), None);
+
+    log.change(vec![remove(Kind::Consumer, "pay.c")]);
+    assert_eq!(last_change(&log, Some("pay")), Some(labeled));
+    assert_eq!(last_change(&log, Some("web")), None);
+
+    log.change(vec![delete("pay.a")]);
+    log.change(vec![remove(Kind::Team, "pay")]);
+    log.change(vec![put_empty(Kind::Team, "pay")]);
+    assert_eq!(last_change(&log, Some("pay")), None);
+    assert_eq!(last_change(&log, None), Some(labeled));
+}
