@@ -204,10 +204,17 @@ impl TokenIssuer {
         let terms = self.terms(entry.map(|(_, consumer)| consumer));
         let requested_scope = credentials::field(form, "scope")?;
         let scope = terms.scope(&requested_scope).ok_or(TokenError::Scope)?;
+
+        // A token ends with its key. Clients and other verifiers know only the token's lifetime.
+        let stored_key = exchange.directory.key_named(key.as_str());
+        let expiry = stored_key.and_then(|stored| stored.expires_at());
+        let remaining_s = expiry.map_or(u64::MAX, |expiry| {
+            expiry.as_secs().saturating_sub(exchange.now.as_secs())
+        });
         Ok(Grant {
             consumer,
             key,
-            lifetime_s: terms.lifetime_s,
+            lifetime_s: terms.lifetime_s.min(remaining_s),
             scope,
         })
     }

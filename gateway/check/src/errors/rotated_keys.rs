@@ -1,11 +1,15 @@
-//! Refuses a limit for each API key, if clients can rotate their keys. Each new key would get a new
-//! count. A key works on every route of its owner, so the routes of the policies don't matter.
+//! Refuses limits and conditions that depend on the API key, if clients can rotate their keys. Each
+//! new key would get a new count, and would escape the conditions for the old one. A key works on
+//! every route of its owner, so the routes of the policies don't matter.
 
 use gateway_core::support::violations::Violations;
 use model::{Config, Kind, Name, Op, PolicyCatalog, policy::CredentialUse};
 use policy::Catalog;
+use serde_json::Value;
 
-/// Checks the policies that `ops` put into `config`.
+const KEY_VARIABLE: &str = "caller.key";
+
+/// Checks the policies and routes that `ops` put into `config`.
 pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: &mut Violations) {
     let declared = |name: &Name| {
         let entry = config.policies.get(name);
@@ -17,7 +21,10 @@ pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: 
         used.rotates_api_keys || used.api_key_source.is_some() || is_limit(&used)
     };
     let mut changed = ops.iter().filter(|op| op.kind() == Kind::Policy);
-    if !changed.any(|op| is_concerned(declared(op.name()))) {
+    let puts_condition = ops.iter().any(
+        |op| matches!(op, Op::Put { kind: Kind::Policy | Kind::Route, doc, .. } if tests_key(doc)),
+    );
+    if !puts_condition && !changed.any(|op| is_concerned(declared(op.name()))) {
         return;
     }
 
@@ -55,12 +62,55 @@ pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: 
             violations.add(format!("policies.{limit}.by"), message);
         }
     }
+    check_conditions(config, &rotating, violations);
+}
+
+/// Refuses the conditions on `caller.key` of each owner that has one of the `rotating` policies.
+fn check_conditions(config: &Config, rotating: &[&Name], violations: &mut Violations) {
+    if rotating.is_empty() {
+        return;
+    }
+
+    let policies = config.policies.iter();
+    let routes = config.routes.iter();
+    let objects = policies
+        .map(|(name, entry)| ("policies", name, &entry.doc))
+        .chain(routes.map(|(name, entry)| ("routes", name, &entry.doc)));
+    for (section, name, _) in objects.filter(|(_, _, doc)| tests_key(doc)) {
+        let owner = config.owner(name.as_str());
+        let mut accounts = rotating.iter();
+        if let Some(account) = accounts.find(|account| config.belongs_to(owner, account.as_str())) {
+            let message = format!(
+                "has a condition on caller.key, which a customer escapes by rotating its key with \
+                 policy {account}: test its consumer or group, or don't allow `rotate`"
+            );
+            violations.add(format!("{section}.{name}"), message);
+        }
+    }
+}
+
+/// True if a `when` in this JSON document reads `caller.key`.
+fn tests_key(doc: &[u8]) -> bool {
+    let mentions_key = str::from_utf8(doc).is_ok_and(|text| text.contains(KEY_VARIABLE));
+    mentions_key && serde_json::from_slice(doc).is_ok_and(|value| has_key_condition(&value))
+}
+
+fn has_key_condition(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => {
+            let condition = fields.get("when").and_then(Value::as_str);
+            condition.is_some_and(|text| text.contains(KEY_VARIABLE))
+                || fields.values().any(has_key_condition)
+        }
+        Value::Array(items) => items.iter().any(has_key_condition),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use model::document::Document;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -100,6 +150,23 @@ mod tests {
             let of_team = json!({"teams": {"pay": {}}, "policies": {"pay.plan": limit}});
             assert_eq!(errors(of_team, account("rotate")), "");
         }
+    }
+
+    #[test]
+    fn customers_cannot_rotate_their_way_past_a_condition() {
+        let account =
+            |allow: &str| json!({"policies": {"me": {"type": "account", "allow": [allow]}}});
+        let denying = |when: &str| json!({"policies": {"rules": {"type": "authorize", "deny": [{"when": when}]}}});
+        let by_key = denying("caller.key == 'k1'");
+        for found in [
+            errors(by_key.clone(), account("rotate")),
+            errors(account("rotate"), by_key.clone()),
+        ] {
+            assert!(found.contains("rules: has a condition on"), "{found}");
+        }
+        assert_eq!(errors(by_key, account("usage")), "");
+        let by_consumer = denying("caller.consumer == 'ann'");
+        assert_eq!(errors(by_consumer, account("rotate")), "");
     }
 
     #[test]

@@ -110,6 +110,16 @@ fn use_at(now_s: u64, compiled: &CompiledConfig, token: &str) -> Result<String, 
 }
 
 #[test]
+fn a_token_expires_no_later_than_its_key() {
+    let compiled = compile(&issuer_config(&json!({})));
+    for (seed, expires_s) in [(1, 1_100), (5, 1_001)] {
+        let token = request(&compiled, &post("acme", seed), GRANT).unwrap();
+        let [_, claims] = decode(&token);
+        assert_eq!(claims["exp"], expires_s);
+    }
+}
+
+#[test]
 fn only_a_valid_key_of_a_permitted_consumer_gets_a_token() {
     let open = compile(&issuer_config(&json!({})));
     let gold = compile(&issuer_config(&json!({"allow": {"groups": ["gold"]}})));
