@@ -29,7 +29,7 @@ const TYPE_GROUPS = Object.entries({
   "Authentication":
     "api-key basic jwt introspect login client-certificate token-issuer any-of forward-auth signature",
   "Access control and security": "authorize ip cors waf validate",
-  "Limits": "rate-limit quota concurrency body-limit",
+  "Limits": "rate-limit quota account concurrency body-limit",
   "Caching and compression": "cache compress",
   "Transformation": "transform transcode grpc-web soap error-pages ext-proc",
   "Debugging and testing": "request-id fault",
