@@ -671,6 +671,7 @@ def starts_and_stops_a_maintenance(ana):
     ana.close_dialog()
     ana.sees("No host or route is in maintenance")
     assert status("/night", "") == 200
+    shell("gwctl route delete night --wait all")
 
 
 def guards_a_change_and_confirms_it(ana, key):
