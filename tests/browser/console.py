@@ -612,7 +612,7 @@ def filters_by_team_and_edits_its_route(ana):
 def blocks_an_address_during_a_freeze(ana):
     scraper = "127.0.0.77"
     limit = {"type": "rate-limit", "by": "address", "limit": {"requests": 1, "per": "1d"}}
-    apply({"policies": {"once": limit}, "routes": {"night": shop_route("/night", policies=["once"])}}, "a limit")
+    apply({"policies": {"once": limit}, "routes": {"night": shop_route("/night", policies=["once"])}}, MARKUP)
     assert [status("/night", "", scraper) for _ in range(2)] == [200, 429]
     ana.open("?page=switches", "Switches")
     expect(ana.page.get_by_role("row").filter(has_text=scraper).get_by_role("button")).to_have_text("Block")
