@@ -1,7 +1,8 @@
 //! A set of IP addresses. Every check of an address against several networks uses it.
 //!
-//! The networks are merged into sorted spans, so a lookup is a binary search: at most 20 steps for
-//! a million networks. A span takes 8 bytes for IPv4, and 32 bytes for IPv6.
+//! The networks are merged into sorted spans. A table leads from the first bits of an address to a
+//! few spans, because each step of a binary search in a large set would miss the CPU's caches. A
+//! span takes about 9 bytes for IPv4, and 33 bytes for IPv6.
 
 mod text;
 
@@ -14,6 +15,9 @@ use std::{
 pub use self::text::{LineError, count_lines};
 use crate::cidr::Cidr;
 
+/// The minimum average number of spans in a bucket.
+const SPANS_PER_BUCKET: usize = 4;
+
 /// A set of IP addresses. Sets with the same addresses are equal, however their networks were
 /// written.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -24,7 +28,14 @@ pub struct AddressSet {
 
 /// Sorted spans that neither overlap nor touch.
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Spans<N>(Box<[Span<N>]>);
+struct Spans<N> {
+    sorted: Box<[Span<N>]>,
+    /// The number of leading bits of an address that select its bucket.
+    bucket_bits: u32,
+    /// The number of spans that end before each bucket, and then the number of all spans. Empty if
+    /// the set is small.
+    bucket_starts: Box<[u32]>,
+}
 
 /// Consecutive addresses of one family, as numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +65,7 @@ impl AddressSet {
 
     /// True if the set has no address.
     pub fn is_empty(&self) -> bool {
-        self.ipv4.0.is_empty() && self.ipv6.0.is_empty()
+        self.ipv4.sorted.is_empty() && self.ipv6.sorted.is_empty()
     }
 
     /// True if the set has the address. An IPv4 address mapped into IPv6 counts as the IPv4
@@ -73,14 +84,30 @@ impl AddressSet {
 
     /// True if the set has all addresses of `other`.
     pub fn covers(&self, other: &Self) -> bool {
-        other.ipv4.0.iter().all(|span| self.ipv4.includes(*span))
-            && other.ipv6.0.iter().all(|span| self.ipv6.includes(*span))
+        other
+            .ipv4
+            .sorted
+            .iter()
+            .all(|span| self.ipv4.includes(*span))
+            && other
+                .ipv6
+                .sorted
+                .iter()
+                .all(|span| self.ipv6.includes(*span))
     }
 
     /// True if both sets have an address in common. The cost grows with the size of `other`.
     pub fn overlaps(&self, other: &Self) -> bool {
-        other.ipv4.0.iter().any(|span| self.ipv4.overlaps(*span))
-            || other.ipv6.0.iter().any(|span| self.ipv6.overlaps(*span))
+        other
+            .ipv4
+            .sorted
+            .iter()
+            .any(|span| self.ipv4.overlaps(*span))
+            || other
+                .ipv6
+                .sorted
+                .iter()
+                .any(|span| self.ipv6.overlaps(*span))
     }
 
     /// Returns the addresses of this set that `other` lacks.
@@ -104,7 +131,7 @@ impl AddressSet {
     }
 
     fn count_spans(&self) -> f64 {
-        (self.ipv4.0.len() + self.ipv6.0.len()) as f64
+        (self.ipv4.sorted.len() + self.ipv6.sorted.len()) as f64
     }
 
     fn count_spans_within(&self, other: &Self) -> f64 {
@@ -113,7 +140,7 @@ impl AddressSet {
 
     /// Returns the memory that the addresses need.
     pub fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.ipv4.0) + size_of_val(&*self.ipv6.0)
+        self.ipv4.bytes() + self.ipv6.bytes()
     }
 
     /// Returns the fewest networks that have exactly these addresses, sorted, with IPv4 first.
@@ -265,12 +292,49 @@ impl<N: Number> Spans<N> {
             }
             is_joined
         });
-        Self(spans.into())
+        Self::new(spans)
+    }
+
+    /// Takes sorted spans that neither overlap nor touch.
+    fn new(sorted: Vec<Span<N>>) -> Self {
+        let bucket_count = sorted.len() / SPANS_PER_BUCKET;
+        let bucket_bits = bucket_count.checked_ilog2().unwrap_or(0);
+        let mut bucket_starts = Vec::new();
+        if bucket_bits > 0 {
+            bucket_starts = vec![0; (1 << bucket_bits) + 1];
+            for span in &sorted {
+                bucket_starts[Self::bucket_of(span.last, bucket_bits) + 1] += 1;
+            }
+            for bucket in 1..bucket_starts.len() {
+                bucket_starts[bucket] += bucket_starts[bucket - 1];
+            }
+        }
+        Self {
+            sorted: sorted.into(),
+            bucket_bits,
+            bucket_starts: bucket_starts.into(),
+        }
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "only `bits` bits are left")]
+    fn bucket_of(address: N, bits: u32) -> usize {
+        address.into().unbounded_shr(N::BITS - bits) as usize
+    }
+
+    fn bytes(&self) -> usize {
+        size_of_val(&*self.sorted) + size_of_val(&*self.bucket_starts)
     }
 
     /// Returns the spans that end at or after this address.
     fn reaching(&self, address: N) -> &[Span<N>] {
-        &self.0[self.0.partition_point(|span| span.last < address)..]
+        let bucket = Self::bucket_of(address, self.bucket_bits);
+        let candidates = match self.bucket_starts.get(bucket..) {
+            Some(&[start, end, ..]) => start as usize..end as usize,
+            _ => 0..self.sorted.len(),
+        };
+        let start = candidates.start;
+        let earlier = self.sorted[candidates].partition_point(|span| span.last < address);
+        &self.sorted[start + earlier..]
     }
 
     fn includes(&self, other: Span<N>) -> bool {
@@ -286,7 +350,7 @@ impl<N: Number> Spans<N> {
     /// Counts each span with the share of its addresses that `other` has.
     fn count_within(&self, other: &Self) -> f64 {
         let mut count = 0.0;
-        for &span in &self.0 {
+        for &span in &self.sorted {
             let parts = other.reaching(span.first).iter();
             let parts = parts.take_while(|part| part.first <= span.last);
             let shared: f64 = parts.map(|part| span.count_shared(*part)).sum();
@@ -297,7 +361,7 @@ impl<N: Number> Spans<N> {
 
     fn without(&self, other: &Self) -> Self {
         let mut kept = Vec::new();
-        'spans: for &Span { mut first, last } in &self.0 {
+        'spans: for &Span { mut first, last } in &self.sorted {
             let holes = other.reaching(first).iter();
             for hole in holes.take_while(|hole| hole.first <= last) {
                 if first < hole.first {
@@ -311,11 +375,11 @@ impl<N: Number> Spans<N> {
             }
             kept.push(Span { first, last });
         }
-        Self(kept.into())
+        Self::new(kept)
     }
 
     fn networks(&self) -> impl Iterator<Item = Cidr> {
-        self.0.iter().flat_map(|span| span.networks())
+        self.sorted.iter().flat_map(|span| span.networks())
     }
 }
 
@@ -375,6 +439,27 @@ mod tests {
             ("", "", false),
         ] {
             assert_eq!(set(old).is_halved_in(&set(new)), is_halved, "{old}: {new}");
+        }
+    }
+
+    #[test]
+    fn a_large_set_finds_spans_within_and_across_its_buckets() {
+        let scattered = (1..2_000_u32).map(|number| number.wrapping_mul(0x9e37_79b9));
+        let addresses = Vec::from_iter(scattered.chain([0, u32::MAX]));
+        let as_ipv4: fn(u32) -> IpAddr = |number| number.to_address();
+        let as_ipv6: fn(u32) -> IpAddr = |number| (u128::from(number) << 96).to_address();
+        for address in [as_ipv4, as_ipv6] {
+            let mut networks = Vec::new();
+            for (index, number) in addresses.iter().step_by(4).enumerate() {
+                let bits = if index % 100 == 0 { 5 } else { 24 };
+                networks.extend(Cidr::new(address(*number), bits));
+            }
+            let set = AddressSet::from_iter(networks.iter().copied());
+            for &number in &addresses {
+                let probe = address(number);
+                let is_listed = networks.iter().any(|network| network.contains(probe));
+                assert_eq!(set.contains(probe), is_listed, "{probe}");
+            }
         }
     }
 
