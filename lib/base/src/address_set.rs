@@ -316,7 +316,6 @@ impl<N: Number> Spans<N> {
         }
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "only `bits` bits are left")]
     fn bucket_of(address: N, bits: u32) -> usize {
         address.into().unbounded_shr(N::BITS - bits) as usize
     }
