@@ -5,6 +5,7 @@ use std::{borrow::Cow, io, net::SocketAddr, path::PathBuf, time::SystemTime};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use model::Code;
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use crate::message::{
     body::ResponseBody,
@@ -53,6 +54,8 @@ const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+
 const METHODS_WITHOUT_TRACE: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
+/// Enough for most problem documents.
+const PROBLEM_BYTES: usize = 384;
 
 /// An error response of the gateway itself. Clients can read the text, so it contains no addresses,
 /// no names of upstreams and no internal error messages.
@@ -317,27 +320,21 @@ impl ErrorResponse {
     }
 
     /// Returns the problem document (RFC 9457).
-    fn problem_document(&self, request_id: &HeaderValue) -> String {
-        let mut document = serde_json::json!({
-            "type": format!("urn:phalanx:problem:{}", self.reason.code()),
-            "title": self.title,
-            "status": self.status.as_u16(),
-            "code": self.reason.code(),
-            "request_id": request_id.to_str().unwrap_or_default(),
-        });
-        if !self.detail.is_empty() {
-            document["detail"] = self.detail.as_ref().into();
-        }
-        if let Some(form) = &self.form {
-            if let Some(problem) = form.problem {
-                document["type"] = problem.uri.into();
-                document["title"] = problem.title.into();
-            }
-            for (member, value) in &form.members {
-                document[member] = value.clone();
-            }
-        }
-        document.to_string()
+    fn problem_document(&self, request_id: &HeaderValue) -> Vec<u8> {
+        let form = self.form.as_deref();
+        let problem = form.and_then(|form| form.problem);
+        let document = ProblemDocument {
+            code: self.reason.code(),
+            detail: &self.detail,
+            request_id: request_id.to_str().unwrap_or_default(),
+            status: self.status.as_u16(),
+            title: problem.map_or(self.title, |problem| problem.title),
+            uri: problem.map(|problem| problem.uri),
+            members: form.map(|form| &form.members),
+        };
+        let mut bytes = Vec::with_capacity(PROBLEM_BYTES);
+        serde_json::to_writer(&mut bytes, &document).expect("the names of members are texts");
+        bytes
     }
 
     /// Returns the complete response as bytes, for an invalid request head. The connection is
@@ -353,7 +350,7 @@ impl ErrorResponse {
             self.status,
             document.len(),
         );
-        Bytes::from(head + &document)
+        Bytes::from([head.as_bytes(), &document].concat())
     }
 
     /// Returns the detail of the error, or its title if there is no detail.
@@ -388,5 +385,87 @@ impl ErrorResponse {
         if self.closes_connection {
             headers.insert(header::CONNECTION, CLOSE);
         }
+    }
+}
+
+/// A problem document. A flood of refusals writes one for each request, so it borrows its parts.
+struct ProblemDocument<'e> {
+    code: &'static str,
+    detail: &'e str,
+    request_id: &'e str,
+    status: u16,
+    title: &'static str,
+    /// The member `type`, if it does not follow from the code.
+    uri: Option<&'static str>,
+    /// The members of a policy. They replace those with the same name.
+    members: Option<&'e serde_json::Map<String, serde_json::Value>>,
+}
+
+impl ProblemDocument<'_> {
+    fn write_unless_replaced<M: SerializeMap>(
+        &self,
+        map: &mut M,
+        name: &str,
+        value: impl Serialize,
+    ) -> Result<(), M::Error> {
+        if self
+            .members
+            .is_some_and(|members| members.contains_key(name))
+        {
+            return Ok(());
+        }
+        map.serialize_entry(name, &value)
+    }
+}
+
+impl Serialize for ProblemDocument<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        self.write_unless_replaced(&mut map, "code", self.code)?;
+        if !self.detail.is_empty() {
+            self.write_unless_replaced(&mut map, "detail", self.detail)?;
+        }
+        self.write_unless_replaced(&mut map, "request_id", self.request_id)?;
+        self.write_unless_replaced(&mut map, "status", self.status)?;
+        self.write_unless_replaced(&mut map, "title", self.title)?;
+        if let Some(uri) = self.uri {
+            self.write_unless_replaced(&mut map, "type", uri)?;
+        } else {
+            let uri = format_args!("urn:phalanx:problem:{}", self.code);
+            self.write_unless_replaced(&mut map, "type", uri)?;
+        }
+        for (name, value) in self.members.into_iter().flatten() {
+            map.serialize_entry(name, value)?;
+        }
+        map.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_of_a_policy_replaces_the_member_with_its_name() {
+        let mut form = Form::default();
+        form.members.insert("detail".into(), "of the policy".into());
+        form.members.insert("errors".into(), 2.into());
+        let form = Some(Box::new(form));
+        let error = ErrorResponse::refusal(Code::Invalid, Reason::Invalid, "replaced", form);
+
+        let document = error.problem_document(&HeaderValue::from_static("a\"b"));
+        let code = Reason::Invalid.code();
+        let expected = serde_json::json!({
+            "type": format!("urn:phalanx:problem:{code}"),
+            "title": "The request is not valid",
+            "status": 400,
+            "code": code,
+            "request_id": "a\"b",
+            "detail": "of the policy",
+            "errors": 2,
+        });
+        let parsed: serde_json::Value = serde_json::from_slice(&document).unwrap();
+        assert_eq!(parsed, expected);
+        assert_eq!(document.len(), expected.to_string().len());
     }
 }
