@@ -1,9 +1,24 @@
 //! The tests reuse the build of the demo, and a release has no feature for tests
-//! (docs/design/build.md#one-build).
+//! (docs/design/build.md#one-build). A release has the features that make its libraries fast.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// The features without which a library on the path of a request runs scalar or slower code.
+const FAST_FEATURES: &[(&str, &[&str])] = &[
+    ("aho-corasick", &["perf-literal", "std"]),
+    ("bytecount", &["runtime-dispatch-simd"]),
+    ("crc32fast", &["std"]),
+    ("flate2", &["runtime_detection", "zlib-rs"]),
+    ("httparse", &["std"]),
+    ("memchr", &["std"]),
+    ("regex", &["perf"]),
+    ("regex-automata", &["hybrid", "perf"]),
+    ("zlib-rs", &["std"]),
+];
+/// The features that would replace the assembly of a library by portable code.
+const SLOW_FEATURES: &[(&str, &str)] = &[("zstd-sys", "no_asm")];
 
 /// Returns a line with the name, version and features of each crate that cargo would compile.
 fn resolve(options: &str) -> BTreeSet<String> {
@@ -75,4 +90,30 @@ fn a_release_has_no_test_clock() {
     assert!(!has_test_clock(
         "--package gwnode --package ctl --edges no-dev"
     ));
+}
+
+#[test]
+fn a_release_runs_the_vector_code_of_its_libraries() {
+    let release = resolve("--package gwnode --edges normal,no-proc-macro");
+    let features_of = |name: &str| {
+        let prefix = format!("{name} v");
+        let lines = release.iter().filter(|line| line.starts_with(&prefix));
+        let features: Vec<BTreeSet<&str>> = lines
+            .map(|line| line.split([' ', ',']).skip(2).collect())
+            .collect();
+        assert!(!features.is_empty(), "gwnode no longer uses {name}");
+        features
+    };
+
+    for (name, needed) in FAST_FEATURES {
+        for features in features_of(name) {
+            let has_all = needed.iter().all(|feature| features.contains(feature));
+            assert!(has_all, "{name} needs the features {needed:?}");
+        }
+    }
+    for (name, slow) in SLOW_FEATURES {
+        for features in features_of(name) {
+            assert!(!features.contains(slow), "{name} has the feature {slow}");
+        }
+    }
 }
