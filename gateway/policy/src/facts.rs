@@ -6,7 +6,7 @@ pub(crate) mod variables;
 
 use std::sync::LazyLock;
 
-use expression::{Domain, EvalError, Facts, Name, Scope, Value};
+use expression::{Domain, EvalError, Facts, Name, ParsedExpression, Scope, Value};
 use gateway_core::support::budget::ComputationBudget;
 use http::{HeaderMap, StatusCode};
 
@@ -54,6 +54,18 @@ pub fn request_scope() -> &'static Scope {
 /// [`Exchange::load_body`](crate::Exchange::load_body).
 pub fn body_scope() -> &'static Scope {
     &BODY_SCOPE
+}
+
+/// True if an expression reads the id of the caller's API key, in any spelling. The tokens of
+/// `token-issuer` have that id in the claim `key`.
+pub fn reads_key_id(text: &str) -> bool {
+    let Some(parsed) = ParsedExpression::new(text) else {
+        return false;
+    };
+    parsed.member_uses("caller").iter().any(|used| {
+        let path: Vec<&str> = used.path.iter().map(String::as_str).collect();
+        matches!(path.as_slice(), ["key", ..] | ["claims", "key", ..])
+    })
 }
 
 /// Returns the value of a response header. Several lines become one, separated by commas.

@@ -9,7 +9,7 @@ use model::{Name, policy::CredentialUse};
 use policy::{
     BodyUse, BuildContext, Declaration, Exchange, OneOrList, Review, Violations,
     caller::CallerFact,
-    facts::body_scope,
+    facts::{body_scope, reads_key_id},
     message::reading::{Ambiguous, Reading},
 };
 use schemars::JsonSchema;
@@ -143,7 +143,7 @@ pub(super) fn credential_use(by: &By) -> CredentialUse {
             Word::Key => used.counts_by_api_key = true,
             Word::Header(name) => used.counted_names.push(name.clone()),
             Word::Expression(text) => {
-                used.counts_by_api_key |= text.contains("caller.key");
+                used.counts_by_api_key |= reads_key_id(text);
                 let words = text.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
                 used.counted_names.extend(words.map(str::to_owned));
             }

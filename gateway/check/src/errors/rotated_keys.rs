@@ -4,12 +4,13 @@
 
 use gateway_core::support::violations::Violations;
 use model::{Config, Kind, Name, Op, PolicyCatalog, policy::CredentialUse};
-use policy::Catalog;
+use policy::{Catalog, facts::reads_key_id};
 use serde_json::Value;
 
-const KEY_VARIABLE: &str = "caller.key";
+/// The fields whose expressions decide what a caller may do, or how much.
+const DECIDING_FIELDS: [&str; 2] = ["when", "cost"];
 
-/// Checks the policies and routes that `ops` put into `config`.
+/// Checks the policies, groups and routes that `ops` put into `config`.
 pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: &mut Violations) {
     let declared = |name: &Name| {
         let entry = config.policies.get(name);
@@ -21,9 +22,10 @@ pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: 
         used.rotates_api_keys || used.api_key_source.is_some() || is_limit(&used)
     };
     let mut changed = ops.iter().filter(|op| op.kind() == Kind::Policy);
-    let puts_condition = ops.iter().any(
-        |op| matches!(op, Op::Put { kind: Kind::Policy | Kind::Route, doc, .. } if tests_key(doc)),
-    );
+    let puts_condition = ops.iter().any(|op| {
+        matches!(op.kind(), Kind::Policy | Kind::Group | Kind::Route)
+            && matches!(op, Op::Put { doc, .. } if tests_key(doc))
+    });
     if !puts_condition && !changed.any(|op| is_concerned(declared(op.name()))) {
         return;
     }
@@ -65,44 +67,52 @@ pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: 
     check_conditions(config, &rotating, violations);
 }
 
-/// Refuses the conditions on `caller.key` of each owner that has one of the `rotating` policies.
+/// Refuses the conditions on the key's id, for each owner with one of the `rotating` policies.
 fn check_conditions(config: &Config, rotating: &[&Name], violations: &mut Violations) {
     if rotating.is_empty() {
         return;
     }
 
     let policies = config.policies.iter();
+    let groups = config.groups.iter();
     let routes = config.routes.iter();
     let objects = policies
         .map(|(name, entry)| ("policies", name, &entry.doc))
+        .chain(groups.map(|(name, entry)| ("groups", name, &entry.doc)))
         .chain(routes.map(|(name, entry)| ("routes", name, &entry.doc)));
     for (section, name, _) in objects.filter(|(_, _, doc)| tests_key(doc)) {
         let owner = config.owner(name.as_str());
         let mut accounts = rotating.iter();
         if let Some(account) = accounts.find(|account| config.belongs_to(owner, account.as_str())) {
             let message = format!(
-                "has a condition on caller.key, which a customer escapes by rotating its key with \
-                 policy {account}: test its consumer or group, or don't allow `rotate`"
+                "has a condition on the id of the API key, which a customer escapes by rotating \
+                 its key with policy {account}: test its consumer or group, or don't allow `rotate`"
             );
             violations.add(format!("{section}.{name}"), message);
         }
     }
 }
 
-/// True if a `when` in this JSON document reads `caller.key`.
+/// True if one of the [`DECIDING_FIELDS`] in this JSON document reads the id of the API key.
 fn tests_key(doc: &[u8]) -> bool {
-    let mentions_key = str::from_utf8(doc).is_ok_and(|text| text.contains(KEY_VARIABLE));
-    mentions_key && serde_json::from_slice(doc).is_ok_and(|value| has_key_condition(&value))
+    let mentions_caller = str::from_utf8(doc).is_ok_and(|text| text.contains("caller"));
+    mentions_caller
+        && serde_json::from_slice::<Value>(doc).is_ok_and(|value| has_key_condition(&value, false))
 }
 
-fn has_key_condition(value: &Value) -> bool {
+/// `is_deciding` is true inside one of the [`DECIDING_FIELDS`].
+fn has_key_condition(value: &Value, is_deciding: bool) -> bool {
     match value {
-        Value::Object(fields) => {
-            let condition = fields.get("when").and_then(Value::as_str);
-            condition.is_some_and(|text| text.contains(KEY_VARIABLE))
-                || fields.values().any(has_key_condition)
-        }
-        Value::Array(items) => items.iter().any(has_key_condition),
+        Value::Object(fields) => fields.iter().any(|(name, field)| {
+            has_key_condition(
+                field,
+                is_deciding || DECIDING_FIELDS.contains(&name.as_str()),
+            )
+        }),
+        Value::Array(items) => items
+            .iter()
+            .any(|item| has_key_condition(item, is_deciding)),
+        Value::String(text) => is_deciding && reads_key_id(text),
         _ => false,
     }
 }
@@ -167,6 +177,41 @@ mod tests {
         assert_eq!(errors(by_key, account("usage")), "");
         let by_consumer = denying("caller.consumer == 'ann'");
         assert_eq!(errors(by_consumer, account("rotate")), "");
+    }
+
+    #[test]
+    fn the_id_of_the_key_is_found_in_each_spelling_and_in_costs() {
+        let limit = json!({"requests": 9, "per": "day"});
+        let stored = json!({"policies": {
+            "me": {"type": "account", "allow": ["rotate"]},
+            "plan": {"type": "quota", "by": "consumer", "limit": limit},
+        }});
+
+        for (read, is_refused) in [
+            ("caller.key", true),
+            ("caller['key']", true),
+            ("caller\n  .key", true),
+            ("caller.?key.orValue('')", true),
+            ("caller.claims.key", true),
+            ("caller.claims['key']", true),
+            ("caller.claims.keyring", false),
+            ("caller.labels.key", false),
+        ] {
+            let rules = json!({"type": "authorize", "deny": [{"when": format!("{read} == 'k1'")}]});
+            let counted = json!({"type": "quota", "by": {"expression": read}, "limit": limit});
+            let cost =
+                json!({"expression": {"value": format!("{read} == 'k1' ? 2 : 1"), "max": 2}});
+            let priced = json!({"type": "quota", "by": "consumer", "limit": limit, "cost": cost});
+            for changed in [
+                json!({"policies": {"rules": rules}}),
+                json!({"policies": {"counted": counted}}),
+                json!({"policies": {"priced": priced}}),
+                json!({"groups": {"paid": {"policies": {"plan": {"cost": cost}}}}}),
+            ] {
+                let found = errors(stored.clone(), changed.clone());
+                assert_eq!(found.contains("rotating"), is_refused, "{changed}: {found}");
+            }
+        }
     }
 
     #[test]
