@@ -8,6 +8,7 @@ pub mod address;
 pub mod address_set;
 pub mod backoff;
 pub mod budget;
+pub mod bulk_base64;
 pub mod cidr;
 pub mod clock;
 pub mod command_line;

@@ -5,8 +5,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use base::grpc::PREFIX_BYTES;
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base::{bulk_base64::STANDARD, grpc::PREFIX_BYTES};
+use base64::Engine;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body, Frame};

@@ -1,10 +1,11 @@
 //! Writes numbers, strings and enums in the wire format.
 
-use std::{borrow::Cow, str::FromStr};
+use std::{borrow::Cow, str::FromStr, sync::LazyLock};
 
+use base::bulk_base64::{self, BulkEngine};
 use base64::{
-    Engine, alphabet,
-    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+    Engine,
+    engine::{DecodePaddingMode, GeneralPurposeConfig},
 };
 use prost_reflect::Kind;
 
@@ -21,10 +22,12 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::Indifferent);
 /// `bytes` fields accept standard and URL-safe base64, with or without padding.
-const BASE64: [GeneralPurpose; 2] = [
-    GeneralPurpose::new(&alphabet::STANDARD, LENIENT),
-    GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT),
-];
+static BASE64: LazyLock<[BulkEngine; 2]> = LazyLock::new(|| {
+    [
+        bulk_base64::standard(LENIENT),
+        bulk_base64::url_safe(LENIENT),
+    ]
+});
 
 impl Encoder<'_, '_> {
     /// Appends a value without its key. Returns true if it is the default value.

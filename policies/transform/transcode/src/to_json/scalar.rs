@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-use base64::{display::Base64Display, engine::general_purpose::STANDARD};
+use base::bulk_base64::STANDARD;
+use base64::display::Base64Display;
 use prost_reflect::Kind;
 use serde::Serialize;
 
@@ -50,7 +51,7 @@ impl Decoder<'_, '_> {
             Kind::Sint64 => self.push_quoted(from_zigzag(bits))?,
             Kind::Bool => self.output.push_json(bits != 0)?,
             Kind::String => self.output.push_json(decode_utf8(record.bytes)?)?,
-            Kind::Bytes => self.push_quoted(Base64Display::new(record.bytes, &STANDARD))?,
+            Kind::Bytes => self.push_quoted(Base64Display::new(record.bytes, &*STANDARD))?,
             Kind::Enum(_) if field.is_null_value() => self.push(b"null")?,
             Kind::Enum(values) => match values.get_value(low.cast_signed()) {
                 Some(value) => self.output.push_json(value.name())?,
