@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::{Config, Key, Kind, Name, Revision, config::StoredObject};
+use crate::{
+    Config, Key, Kind, Name, Revision,
+    config::{Difference, StoredObject},
+};
 
 /// An atomic transaction in the Raft log: either all operations are applied, or none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -109,6 +112,30 @@ impl Config {
     /// Applies a committed change. The result depends only on the base revision and the documents,
     /// so that nodes of different versions never diverge. Nothing changes on a conflict.
     pub fn apply(&mut self, change: &Change) -> Outcome {
+        self.apply_reporting(change, &mut |_| {})
+    }
+
+    /// Like [`Self::apply`], and also returns the objects that differ afterwards, sorted by kind
+    /// and name. This is faster than reading them back, which regenerates the document of each key.
+    pub fn apply_and_diff(&mut self, change: &Change) -> (Outcome, Vec<Difference>) {
+        let mut differences = Vec::with_capacity(change.ops.len());
+        let outcome = self.apply_reporting(change, &mut |difference| differences.push(difference));
+
+        // The sort is stable, so several operations on one object keep their order.
+        differences.sort_by(|left, right| (left.kind, &left.name).cmp(&(right.kind, &right.name)));
+        differences.dedup_by(|later, first| {
+            let is_same_object = later.kind == first.kind && later.name == first.name;
+            if is_same_object {
+                first.after = later.after.take();
+            }
+            is_same_object
+        });
+        differences.retain(|difference| difference.before != difference.after);
+        (outcome, differences)
+    }
+
+    /// Applies a change, and calls `report` for each operation that has an effect.
+    fn apply_reporting(&mut self, change: &Change, report: &mut dyn FnMut(Difference)) -> Outcome {
         if change.base != self.revision {
             return Outcome::Conflict(self.revision);
         }
@@ -116,15 +143,10 @@ impl Config {
         let revision = self.revision.next();
         let mut changed = false;
         for op in &change.ops {
-            changed |= match op {
-                Op::Put { kind, name, doc } => self.put(*kind, name, doc, revision),
-                Op::Delete { kind, name } => self.remove(*kind, name),
-                Op::SetCreated {
-                    kind,
-                    name,
-                    created,
-                } => self.set_created(*kind, name, *created, revision),
-            };
+            if let Some(difference) = self.apply_op(op, revision) {
+                changed = true;
+                report(difference);
+            }
         }
 
         if changed {
@@ -183,44 +205,93 @@ impl Config {
         consumers
     }
 
-    /// Returns true if the document is new or has changed.
-    fn put(&mut self, kind: Kind, name: &Name, doc: &Arc<[u8]>, revision: Revision) -> bool {
-        let created = match self.get(kind, name) {
-            Some(old) if old.original() == doc => return false,
-            Some(old) => old.created,
-            None => revision,
-        };
-        let object = StoredObject::new(kind, created, revision, doc.clone());
-        self.insert(kind, name.clone(), object);
-        true
-    }
-
-    /// Returns true if the object exists, and had another creation revision.
-    fn set_created(
-        &mut self,
-        kind: Kind,
-        name: &Name,
-        created: Revision,
-        revision: Revision,
-    ) -> bool {
-        match self.get(kind, name) {
-            Some(old) if old.created != created => {
-                let object = StoredObject {
-                    created,
-                    changed: revision,
-                    ..old
-                };
-                self.insert(kind, name.clone(), object);
-                true
+    /// Applies one operation of `revision`. Returns `None` if it has no effect.
+    fn apply_op(&mut self, op: &Op, revision: Revision) -> Option<Difference> {
+        let (kind, name) = op.target();
+        let before = self.get(kind, name);
+        let after = match (op, &before) {
+            (Op::Put { doc, .. }, Some(old)) if old.original() == doc => return None,
+            (Op::Put { doc, .. }, old) => {
+                let created = old.as_ref().map_or(revision, |old| old.created);
+                Some(StoredObject::new(kind, created, revision, doc.clone()))
             }
-            _ => false,
+            (Op::Delete { .. }, Some(_)) => None,
+            (Op::SetCreated { created, .. }, Some(old)) if old.created != *created => {
+                Some(StoredObject {
+                    created: *created,
+                    changed: revision,
+                    ..old.clone()
+                })
+            }
+            (Op::Delete { .. } | Op::SetCreated { .. }, _) => return None,
+        };
+
+        if before.is_some() {
+            self.remove(kind, name);
         }
+        if let Some(stored) = &after {
+            self.insert_new(kind, name.clone(), stored.clone());
+        }
+        Some(Difference {
+            kind,
+            name: name.clone(),
+            before,
+            after,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_differences_of_a_change_are_those_between_both_configs() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let put = |kind, text: &str, doc: &str| Op::Put {
+            kind,
+            name: name(text),
+            doc: doc.as_bytes().into(),
+        };
+        let delete = |text: &str| Op::Delete {
+            kind: Kind::Consumer,
+            name: name(text),
+        };
+        let digest = "0".repeat(64);
+        let key = format!(r#"{{"consumer":"new","digest":"{digest}","hint":"","issued_at_s":1}}"#);
+        let existing = ["deleted", "same", "twice"].map(|text| put(Kind::Consumer, text, "{}"));
+        let before = Config::default().with_ops(&existing);
+
+        let ops = vec![
+            put(Kind::Key, "new", &key),
+            put(Kind::Consumer, "twice", "unreadable"),
+            put(Kind::Consumer, "brief", "{}"),
+            put(Kind::Consumer, "new", "{}"),
+            put(Kind::Consumer, "same", "{}"),
+            delete("deleted"),
+            delete("missing"),
+            delete("brief"),
+            put(Kind::Consumer, "twice", r#"{"disabled":true}"#),
+        ];
+        let mut after = before.clone();
+        let base = before.revision;
+        let (_, differences) = after.apply_and_diff(&Change { base, ops });
+
+        let expected = [
+            (Kind::Consumer, name("deleted")),
+            (Kind::Consumer, name("new")),
+            (Kind::Consumer, name("twice")),
+            (Kind::Key, name("new")),
+        ];
+        let expected = expected.map(|(kind, name)| Difference {
+            kind,
+            before: before.get(kind, &name),
+            after: after.get(kind, &name),
+            name,
+        });
+        assert_eq!(differences, expected);
+        assert!(after.unreadable.is_empty());
+    }
 
     #[test]
     fn an_object_can_get_the_age_that_it_had_before_it_was_deleted() {

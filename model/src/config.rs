@@ -206,10 +206,15 @@ impl Config {
         }
     }
 
-    /// Inserts an object in its stored form. Used by [`Config::apply`], and to load the
-    /// configuration from disk or a snapshot.
+    /// Inserts or replaces an object in its stored form, as when the configuration is loaded from
+    /// disk or a snapshot.
     pub fn insert(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         self.remove(kind, &name);
+        self.insert_new(kind, name, stored);
+    }
+
+    /// Like [`Self::insert`], for an object that does not exist.
+    pub(crate) fn insert_new(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         if let Some(original) = &stored.outdated {
             self.outdated.insert((kind, name.clone()), original.clone());
         }

@@ -17,10 +17,7 @@ pub(crate) mod types;
 pub(crate) mod waiting;
 pub(crate) mod wire;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
 use cluster_proto::command;
@@ -255,12 +252,11 @@ impl State {
         }
 
         let before = self.config.clone();
-        let outcome = self.config.apply(change);
+        let (outcome, differences) = self.config.apply_and_diff(change);
         if let Outcome::Applied(_) = outcome {
             self.made_by = request.link.id;
-            let targets: BTreeSet<_> = change.ops.iter().map(Op::target).collect();
-            for (kind, name) in targets {
-                self.add_object_steps(kind, name, &before, steps);
+            for difference in &differences {
+                self.add_object_steps(difference, steps);
             }
             self.revoke_grants(&change.ops, steps);
 
@@ -276,7 +272,7 @@ impl State {
             event.action = action.as_ref();
             let configs = (&before, &self.config);
             self.history
-                .add_change(&event, &change.ops, configs, touched);
+                .add_change(&event, &change.ops, &differences, configs, touched);
             self.record_team_starts(&change.ops, request.at_ms, steps);
         }
         self.change_unconfirmed(request, outcome, touched);

@@ -7,7 +7,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use cluster_proto::command;
-use model::{Config, Kind, Name, Revision, Switches, config::StoredObject};
+use model::{
+    Kind, Name, Revision, Switches,
+    config::{Difference, StoredObject},
+};
 use prost::Message;
 
 use super::{
@@ -66,35 +69,29 @@ fn object_bytes(name: &Name, stored: Option<&StoredObject>) -> u64 {
 
 impl State {
     /// Adds the steps that store an object of a new config, or delete it.
-    pub(super) fn add_object_steps(
-        &mut self,
-        kind: Kind,
-        name: &Name,
-        before: &Config,
-        steps: &mut Vec<Step>,
-    ) {
+    pub(super) fn add_object_steps(&mut self, difference: &Difference, steps: &mut Vec<Step>) {
+        let kind = difference.kind;
+        let name = &difference.name;
         let object = object_key(kind, name);
-        let old = before.get(kind, name);
-        let stored = self.config.get(kind, name);
-        self.object_bytes += object_bytes(name, stored.as_ref());
-        self.object_bytes = self
-            .object_bytes
-            .saturating_sub(object_bytes(name, old.as_ref()));
+        let old = difference.before.as_ref();
+        let stored = difference.after.as_ref();
+        self.object_bytes += object_bytes(name, stored);
+        self.object_bytes = self.object_bytes.saturating_sub(object_bytes(name, old));
 
         let key_of_part = |number| key(PART, &part_key(&object, number));
         // Delete all old parts first, because the new document may have fewer.
-        if let Some(old) = &old {
+        if let Some(old) = old {
             for (number, _) in further_parts(kind, old.original()) {
                 steps.push(Step::Delete(key_of_part(number)));
             }
         }
-        if let Some(stored) = &stored {
+        if let Some(stored) = stored {
             for (number, part) in further_parts(kind, stored.original()) {
                 steps.push(Step::set(key_of_part(number), Some(part)));
             }
         }
 
-        let payload = stored.map(|stored| object_record(kind, &stored).encode_to_vec());
+        let payload = stored.map(|stored| object_record(kind, stored).encode_to_vec());
         steps.push(Step::set(key(OBJECT, &object), payload));
     }
 

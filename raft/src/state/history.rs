@@ -51,7 +51,7 @@ use imbl::OrdMap;
 use model::{
     Config, Kind, Name, Op, Revision,
     api::Verb,
-    config::StoredObject,
+    config::{Difference, StoredObject},
     event::{Action, Event, OBJECTS_MAX, Subject},
     files::FILES_LEVEL,
     pem_fields,
@@ -170,23 +170,6 @@ fn is_controller_revision(event: &Event) -> bool {
     event.revision.is_some() && event.is_by_controller()
 }
 
-/// Returns the old version of each object that the operations have really changed.
-fn find_changed_objects<'a>(
-    ops: &'a [Op],
-    before: &Config,
-    after: &Config,
-) -> BTreeMap<(Kind, &'a Name), Option<StoredObject>> {
-    let mut changed = BTreeMap::new();
-    for op in ops {
-        let (kind, name) = op.target();
-        let old = before.get(kind, name);
-        if old != after.get(kind, name) {
-            changed.insert((kind, name), old);
-        }
-    }
-    changed
-}
-
 /// Returns the consumer of an API key that a change has created, updated or deleted.
 fn consumer_of_key(id: &Name, before: &Config, after: &Config) -> Option<Name> {
     let id = id.as_str();
@@ -255,19 +238,20 @@ impl History {
             .is_some_and(|event| event.objects.iter().any(is_key_of_consumer))
     }
 
-    /// Records a config change from `before` to `after`.
+    /// Records a config change from `before` to `after`, with the `differences` that
+    /// [`Config::apply_and_diff`] has returned.
     pub(crate) fn add_change(
         &mut self,
         applied: &Applied<'_>,
         ops: &[Op],
+        differences: &[Difference],
         (before, after): (&Config, &Config),
         touched: &mut Vec<HistoryKey>,
     ) {
         let revision = after.revision;
-        let mut changed = find_changed_objects(ops, before, after);
-
-        let objects = changed.iter().take(OBJECTS_MAX).map(|((kind, name), old)| {
-            let verb = match (old, after.get(*kind, name)) {
+        let objects = differences.iter().take(OBJECTS_MAX).map(|difference| {
+            let Difference { kind, name, .. } = difference;
+            let verb = match (&difference.before, &difference.after) {
                 (None, _) => Verb::Create,
                 (_, None) => Verb::Delete,
                 _ => Verb::Update,
@@ -284,9 +268,13 @@ impl History {
             }
         });
         let objects: Vec<Subject> = objects.collect();
-        let objects_total = changed.len();
+        let objects_total = differences.len();
         // The event lists objects of all kinds, but only some kinds keep their old versions.
-        changed.retain(|(kind, _), _| kind.is_in_documents());
+        let mut changed: BTreeMap<_, _> = differences
+            .iter()
+            .filter(|difference| difference.kind.is_in_documents())
+            .map(|difference| ((difference.kind, &difference.name), &difference.before))
+            .collect();
         for op in ops.iter().filter(|op| op.kind().has_texts()) {
             if !before.keeps_history_of(op)
                 && changed.remove(&op.target()).is_some()
@@ -313,7 +301,7 @@ impl History {
         for ((kind, name), old) in changed {
             touched.extend(records::part_keys(revision, kind, name, old.as_ref()));
             touched.push(HistoryKey::Old(revision, kind, name.clone()));
-            self.insert_old(revision, kind, name.clone(), old);
+            self.insert_old(revision, kind, name.clone(), old.clone());
         }
         let applied = Applied {
             action: Some(&action),

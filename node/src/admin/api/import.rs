@@ -110,8 +110,11 @@ async fn attempt(
         return Ok(result);
     }
 
+    // Revocations wait while the import is applied, which is faster in the order of names.
+    let mut ops = change.ops;
+    ops.sort_by(|left, right| left.target().cmp(&right.target()));
     let edit = Edit {
-        ops: change.ops,
+        ops,
         expect,
         ..unless_overwriting(&config, result.new_consumers)
     };

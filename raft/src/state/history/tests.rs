@@ -82,7 +82,7 @@ impl Log {
 
     fn change_by(&mut self, author: &str, ops: Vec<Op>) -> Revision {
         let before = self.config.clone();
-        let outcome = self.config.apply(&Change {
+        let (outcome, differences) = self.config.apply_and_diff(&Change {
             base: before.revision,
             ops: ops.clone(),
         });
@@ -94,8 +94,9 @@ impl Log {
                 author,
                 action: Some(&action),
             };
+            let configs = (&before, &self.config);
             self.history
-                .add_change(&applied, &ops, (&before, &self.config), &mut self.touched);
+                .add_change(&applied, &ops, &differences, configs, &mut self.touched);
         }
         self.config.revision
     }
@@ -502,11 +503,12 @@ fn changes_by_the_cluster_itself_are_recorded_only_if_they_can_be_undone() {
         (put(Kind::Upstream, "a", 1), 1),
     ] {
         let before = after.clone();
-        after.apply(&Change {
+        let (_, differences) = after.apply_and_diff(&Change {
             base: before.revision,
             ops: vec![op.clone()],
         });
-        history.add_change(&applied, &[op], (&before, &after), &mut Vec::new());
+        let configs = (&before, &after);
+        history.add_change(&applied, &[op], &differences, configs, &mut Vec::new());
         assert_eq!(history.events().count(), events);
     }
     assert_eq!(history.events().next().unwrap().action.tool, Tool::Cluster);
