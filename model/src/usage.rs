@@ -16,6 +16,7 @@ mod lacking;
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
+pub use base::limit_key::{consumer_in, property_in};
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
@@ -80,25 +81,6 @@ pub struct Count {
 /// `counter` again.
 pub fn period_key(counter: u64, period: u32) -> u64 {
     counter ^ u64::from(period).wrapping_mul(GOLDEN_RATIO)
-}
-
-/// Returns the consumer in the description of a key, such as `consumer acme, route orders`.
-pub fn consumer_in(by: &str) -> Option<&str> {
-    property_in(by, "consumer")
-}
-
-/// Returns the value of a property, such as `route`, in the description of a key. Quoted values
-/// come from clients, and are skipped.
-pub fn property_in<'b>(by: &'b str, property: &str) -> Option<&'b str> {
-    let mut is_quoted = false;
-    let mut is_escaped = false;
-    let is_separator = |character: char| {
-        is_quoted ^= character == '"' && !is_escaped;
-        is_escaped = character == '\\' && !is_escaped;
-        character == ',' && !is_quoted
-    };
-    by.split(is_separator)
-        .find_map(|part| part.trim_start().strip_prefix(property)?.strip_prefix(' '))
 }
 
 /// The usage of one key in one period. For a rate limit that was reset, it has only the name and
@@ -530,16 +512,6 @@ mod tests {
             february.is_followed_by(&march) && february.expires_at().as_secs() > march.ends_at_s
         );
         assert_eq!(period_key(period_key(7, 24), 24), 7);
-    }
-
-    #[test]
-    fn a_client_cannot_name_a_consumer_in_a_header() {
-        assert_eq!(consumer_in("consumer acme"), Some("acme"));
-        assert_eq!(
-            consumer_in(r#"x-a "b\\", consumer acme, route r"#),
-            Some("acme")
-        );
-        assert_eq!(consumer_in(r#"x-a "b\", consumer acme, c""#), None);
     }
 
     #[test]

@@ -172,8 +172,8 @@ export const reasons = () => get("reasons");
 /** @param {string} id @returns {Promise<Api.FailedRequests>} */
 export const failedRequest = (id) => get(`requests/${segment(id)}`);
 
-/** @param {string} [consumer] @returns {Promise<Api.LimitReport>} */
-export const limits = (consumer) => get("limits", { limit: 1000, consumer });
+/** @param {Query} [query] @returns {Promise<Api.LimitReport>} */
+export const limits = (query) => get("limits", { limit: 1000, ...query });
 
 /** @param {Query} query @returns {Promise<Api.QuotaReport>} */
 export const quotas = (query) => get("usage", { limit: 1000, ...query });

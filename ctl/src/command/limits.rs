@@ -58,6 +58,7 @@ impl Limits {
             limit: Some(self.limit),
             policy: self.policy,
             consumer: self.consumer,
+            consumers: None,
         };
         let (report, names) = client.with_node_names(client.call(&request)).await?;
         output::print(global.output, &report, |report| {

@@ -23,6 +23,7 @@ pub mod header_value;
 pub mod hex;
 pub mod html;
 pub mod key_material;
+pub mod limit_key;
 pub mod log_limit;
 pub mod log_writer;
 pub mod media_type;

@@ -16,7 +16,7 @@
 //! | `limiter` | the interface for workers |
 //! | `pusher`, `wire` | the datagrams: pushes, repairs, and reservation rounds |
 //! | `store`, `snapshot` | the counts that outlive a process |
-//! | `usage` | reports for the admin API |
+//! | `usage`, `consumers` | reports for the admin API |
 //! | `gradient` | adaptive concurrency limits, which each node finds alone |
 //!
 //! The design has these reasons:
@@ -38,6 +38,7 @@
 //! fills datagrams of 64 KiB, and has one lifetime for all keys. Our check of its messages would
 //! also have to accept deletions and resets. So it carries only the metadata of members.
 
+mod consumers;
 mod counter;
 mod gradient;
 mod limiter;

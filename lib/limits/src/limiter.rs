@@ -324,6 +324,8 @@ impl Limiter {
     pub fn set_name(&self, key: Key, name: KeyName) {
         let mut shard = self.table.lock(key);
         if let Some(counter) = shard.counters.get_mut(&key) {
+            self.table.consumers.remove(key, counter.name.as_ref());
+            self.table.consumers.insert(key, &name);
             counter.name = Some(name);
         }
     }

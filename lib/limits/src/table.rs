@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     Key, PolicyId, Timestamp,
+    consumers::ConsumerIndex,
     counter::{Context, Counter},
 };
 
@@ -47,6 +48,7 @@ pub(crate) struct Table {
     /// The capacity of each shard, in slots.
     shard_slots: usize,
     evictions: Mutex<Evictions>,
+    pub(crate) consumers: ConsumerIndex,
 }
 
 /// Aligned to a cache line, to avoid false sharing between shards.
@@ -77,6 +79,7 @@ impl Table {
             // Shards don't fill evenly.
             shard_slots: shard_keys + shard_keys / 4,
             evictions: Mutex::default(),
+            consumers: ConsumerIndex::default(),
         }
     }
 
@@ -106,12 +109,12 @@ impl Table {
         if shard.used_slots <= shard.sweep_at {
             return;
         }
-        shard.sweep(context);
+        shard.sweep(context, &self.consumers);
 
         let slots_after_eviction = self.shard_slots - self.shard_slots / EVICTION_DIVISOR;
         if shard.used_slots > slots_after_eviction {
             let candidates = shard.eviction_order();
-            let keys = shard.evict(&candidates, slots_after_eviction);
+            let keys = shard.evict(&candidates, slots_after_eviction, &self.consumers);
 
             let mut evictions = self.evictions.lock();
             evictions.keys += keys;
@@ -142,11 +145,12 @@ struct Candidate {
 
 impl Shard {
     /// Removes expired entries and idle keys, and recounts the used slots.
-    fn sweep(&mut self, context: Context) {
+    fn sweep(&mut self, context: Context, consumers: &ConsumerIndex) {
         self.used_slots = 0;
         self.counters.retain(|key, counter| {
             counter.expire(context.now);
             if counter.is_idle(context) && !self.unstored.contains(key) {
+                consumers.remove(*key, counter.name.as_ref());
                 return false;
             }
             counter.log.shrink();
@@ -191,13 +195,20 @@ impl Shard {
     }
 
     /// Evicts the first candidates, until the rest fits into `slots_max`. Returns their number.
-    fn evict(&mut self, candidates: &[Candidate], slots_max: usize) -> u64 {
+    fn evict(
+        &mut self,
+        candidates: &[Candidate],
+        slots_max: usize,
+        consumers: &ConsumerIndex,
+    ) -> u64 {
         let mut evicted = 0;
         for candidate in candidates {
             if self.used_slots <= slots_max {
                 break;
             }
-            self.counters.remove(&candidate.key);
+            if let Some(counter) = self.counters.remove(&candidate.key) {
+                consumers.remove(candidate.key, counter.name.as_ref());
+            }
             self.unstored.remove(&candidate.key);
             self.used_slots -= candidate.slots;
             evicted += 1;

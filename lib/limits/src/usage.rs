@@ -34,6 +34,13 @@ impl Usage {
         }
     }
 
+    /// Removes the expired entries of a key, and returns its usage if it is still in use.
+    fn if_in_use(key: Key, counter: &mut Counter, now: Timestamp) -> Option<Self> {
+        counter.expire(now);
+        let is_in_use = counter.used() > 0 || counter.is_contended(now);
+        is_in_use.then(|| Self::new(key, counter, now))
+    }
+
     /// Returns how much of the limit is left.
     pub fn remaining(&self) -> u32 {
         if self.debt.is_some() {
@@ -60,22 +67,43 @@ impl Limiter {
         is_wanted: impl Fn(Rule) -> bool,
         mut visit: impl FnMut(Usage, Option<&KeyName>),
     ) {
-        let context = self.context(now);
+        let now = self.context(now).now;
         for shard in self.table.shards() {
             let mut shard = shard.lock();
             for (key, counter) in &mut shard.counters {
-                if !is_wanted(counter.rule()) {
-                    continue;
-                }
-                counter.expire(context.now);
-                if counter.used() > 0 || counter.is_contended(context.now) {
-                    visit(
-                        Usage::new(*key, counter, context.now),
-                        counter.name.as_ref(),
-                    );
+                if is_wanted(counter.rule())
+                    && let Some(usage) = Usage::if_in_use(*key, counter, now)
+                {
+                    visit(usage, counter.name.as_ref());
                 }
             }
         }
+    }
+
+    /// Like [`Self::for_each_key`], but reads only these keys.
+    pub fn for_keys(
+        &self,
+        keys: impl IntoIterator<Item = Key>,
+        now: Timestamp,
+        is_wanted: impl Fn(Rule) -> bool,
+        mut visit: impl FnMut(Usage, Option<&KeyName>),
+    ) {
+        let now = self.context(now).now;
+        for key in keys {
+            let mut shard = self.table.lock(key);
+            if let Some(counter) = shard.counters.get_mut(&key)
+                && is_wanted(counter.rule())
+                && let Some(usage) = Usage::if_in_use(key, counter, now)
+            {
+                visit(usage, counter.name.as_ref());
+            }
+        }
+    }
+
+    /// Returns the keys whose names have this consumer, or one with the same 64-bit digest. Reads
+    /// no other keys.
+    pub fn keys_of_consumer(&self, consumer: &str) -> Vec<Key> {
+        self.table.consumers.find(consumer)
     }
 
     /// Returns the usage of a key, or `None` if it is not in the table.

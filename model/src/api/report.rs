@@ -24,6 +24,8 @@ crate::operations! {
         pub policy: Option<Name>,
         /// Only the keys that count the requests of this consumer.
         pub consumer: Option<Name>,
+        /// The same for several consumers, with commas between their names.
+        pub consumers: Option<String>,
     }: GET "/v1/limits", Viewer => 200 LimitReport, admits_teams = true;
 
     /// Show how much of each quota is used, by node.

@@ -17,7 +17,7 @@ const PERIODS = { "1s": "a second", "1m": "a minute", "1h": "an hour", "1d": "a 
  * @param {{consumer?: string, consumers?: string}} only whose limits are needed
  */
 export async function loadLimits(only) {
-  const [limits, quotas] = await Promise.all([api.limits(only.consumer), api.quotas(only)]);
+  const [limits, quotas] = await Promise.all([api.limits(only), api.quotas(only)]);
   const all = [
     ...limits.items.map((item) => ({
       ...item,

@@ -28,7 +28,7 @@ use model::{NodeId, usage::NodeProcess};
 use self::metrics::Metrics;
 pub(crate) use self::{
     roles::Roles,
-    view::{NamedKeyUsage, PendingLag, View},
+    view::{KeyFilter, NamedKeyUsage, PendingLag, View},
 };
 use super::queries::Responders;
 

@@ -1,6 +1,8 @@
 //! Tables with many keys, and with too many.
 
-use limits::{BootCount, NodeBoot, PolicyId, Request, Rule};
+use std::sync::Arc;
+
+use limits::{BootCount, KeyName, LimitName, NodeBoot, PolicyId, Request, Rule};
 
 use crate::cluster::*;
 
@@ -32,6 +34,35 @@ fn all_keys_of_the_settings_are_counted_together() {
             assert_eq!(count_keys(&cluster, node), keys);
             assert_eq!(cluster.nodes[node].limiter.evictions().keys, 0);
         }
+    }
+}
+
+#[test]
+fn the_index_of_consumers_forgets_renamed_expired_and_evicted_keys() {
+    let limit = Arc::new(LimitName {
+        policy: "api".to_owned(),
+        limit: None,
+    });
+    for window in [SECOND, HOUR] {
+        let mut cluster = Cluster::with_keys(1, 100);
+        for number in 1..=500 {
+            cluster.admit(0, rate(1, window).with_key(number));
+            for by in ["consumer old", "route a, consumer acme"] {
+                let name = KeyName {
+                    limit: limit.clone(),
+                    by: by.into(),
+                };
+                cluster.nodes[0].limiter.set_name(key(number), name);
+            }
+            cluster.advance(20 * MILLISECOND);
+        }
+
+        let limiter = &cluster.nodes[0].limiter;
+        let mut named = Vec::from_iter((1..=500).map(key));
+        named.retain(|key| limiter.name(*key).is_some());
+        assert!((1..500).contains(&named.len()));
+        assert_eq!(limiter.keys_of_consumer("acme"), named);
+        assert!(limiter.keys_of_consumer("old").is_empty());
     }
 }
 

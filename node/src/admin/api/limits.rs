@@ -18,7 +18,7 @@ use super::content;
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     cluster::{
-        counters::{NamedKeyUsage, resets::FindKeys},
+        counters::{KeyFilter, NamedKeyUsage, resets::FindKeys},
         handle::ClusterHandle,
     },
     node::Node,
@@ -34,6 +34,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         limit,
         policy,
         consumer,
+        consumers,
     } = &call.parameters;
     let rows_max = limit.unwrap_or(DEFAULT_ROWS);
     let selection = KeySelection {
@@ -44,7 +45,15 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let cluster = &*node.cluster()?;
     let view = &cluster.limits;
     let visibility = &call.caller.visibility;
-    let names = find_names(cluster, visibility, &selection).await;
+    let consumers: Option<BTreeSet<String>> = consumers
+        .as_ref()
+        .map(|names| names.split(',').map(str::to_owned).collect());
+    let filter = KeyFilter {
+        visibility,
+        selection: &selection,
+        consumers: consumers.as_ref(),
+    };
+    let names = find_names(cluster, filter).await;
     let config = cluster.consensus.config().borrow().clone();
     // A key of an earlier owner of the team's prefix has a visible name, but another id.
     let own_ids = policy_ids(&config, visibility, &selection);
@@ -52,15 +61,13 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let rate_limits = view.most_used(
         rows_max,
         |rule| rule.window().is_some() && is_visible(rule),
-        visibility,
-        &selection,
+        filter,
         &names,
     );
     let concurrency_limits = view.most_used(
         rows_max,
         |rule| rule.is_in_flight() && is_visible(rule),
-        visibility,
-        &selection,
+        filter,
         &names,
     );
 
@@ -132,18 +139,15 @@ pub(super) fn check_names(
 
 /// Asks all nodes for the names of the selected keys, because a node only knows the names of the
 /// keys that it has counted itself. The keys of all owners would be too many.
-async fn find_names(
-    cluster: &ClusterHandle,
-    visibility: &model::Visibility,
-    selection: &KeySelection,
-) -> HashMap<Key, KeyName> {
-    if visibility.is_all() && *selection == KeySelection::default() {
+async fn find_names(cluster: &ClusterHandle, filter: KeyFilter<'_>) -> HashMap<Key, KeyName> {
+    if filter.selects_all() {
         return HashMap::new();
     }
 
     let query = FindKeys {
-        selection: selection.clone(),
-        visibility: visibility.clone(),
+        selection: filter.selection.clone(),
+        visibility: filter.visibility.clone(),
+        consumers: filter.consumers.cloned(),
         of_quotas: false,
     };
     let answers = cluster.ask(&query).await.answers;

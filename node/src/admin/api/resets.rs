@@ -170,6 +170,7 @@ async fn find_keys(
     let query = FindKeys {
         selection: selection.clone(),
         visibility: model::Visibility::ALL,
+        consumers: None,
         of_quotas: limit_type == LimitType::Quota,
     };
     let answers = cluster.ask(&query).await.answers;

@@ -1,12 +1,12 @@
 //! Finds the keys of an admin's reset.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use limits::{Rule, Timestamp, Usage};
+use limits::{KeyName, Rule, Timestamp, Usage};
 use model::{Visibility, api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
-use super::{View, quotas::describe};
+use super::{KeyFilter, View, quotas::describe};
 use crate::cluster::queries::PeerQuery;
 
 /// The maximum number of keys in an answer.
@@ -22,6 +22,9 @@ pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
     pub(crate) visibility: Visibility,
+    /// Only the keys of these consumers. Version 0.4.0 answers for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) consumers: Option<BTreeSet<String>>,
     /// True selects quotas, and false selects rate limits with long windows or debts.
     pub(crate) of_quotas: bool,
 }
@@ -56,17 +59,25 @@ impl View {
         let now = Timestamp::now();
         let mut keys = Vec::new();
         let is_wanted = |rule: Rule| rule.period().is_some() == query.of_quotas;
-        self.limiter.for_each_key(now, is_wanted, |usage, name| {
+        let filter = KeyFilter {
+            visibility: &query.visibility,
+            selection: &query.selection,
+            consumers: query.consumers.as_ref(),
+        };
+        let visit = |usage: Usage, name: Option<&KeyName>| {
             if keys.len() >= KEYS_MAX || !query.selects_type(&usage, now) {
                 return;
             }
             if let Some(name) = name
-                && query.visibility.includes(&name.limit.policy)
-                && query.selection.matches(&name.limit.policy, &name.by)
+                && filter.matches(name)
             {
                 keys.push(describe(usage.key, usage.rule, name));
             }
-        });
+        };
+        match filter.candidates(&self.limiter) {
+            Some(candidates) => self.limiter.for_keys(candidates, now, is_wanted, visit),
+            None => self.limiter.for_each_key(now, is_wanted, visit),
+        }
 
         // A rate limit has no period, so this sets how long its reset must be remembered.
         if !query.of_quotas {
@@ -81,7 +92,9 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Scope, Timeframe};
+    use std::{cell::Cell, collections::HashMap};
+
+    use limits::{Key, LimitName, Period, PolicyId, Request, Scope, Timeframe};
     use model::Name;
 
     use super::*;
@@ -104,6 +117,44 @@ mod tests {
         });
         let by = format!("consumer c{key}").into();
         view.limiter.set_name(request.key, KeyName { limit, by });
+    }
+
+    #[test]
+    fn a_report_on_some_consumers_reads_only_their_keys() {
+        let day = Timeframe::Window {
+            length_ms: 86_400_000,
+            scope: Scope::Cluster,
+        };
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        for key in 1..=20 {
+            charge(&view, key, "api", day, 1);
+        }
+        // The index does not list this key for these consumers, but another node has selected it.
+        let remote_names = HashMap::from([(Key::MIN, view.limiter.name(Key::MIN).unwrap())]);
+
+        let two = BTreeSet::from(["c7".to_owned(), "c8".to_owned()]);
+        for (consumer, consumers, expected) in [
+            (Some("c7"), None, 2),
+            (None, Some(&two), 3),
+            (None, None, 20),
+        ] {
+            let selection = KeySelection {
+                consumer: consumer.map(|text| Name::new(text).unwrap()),
+                ..KeySelection::default()
+            };
+            let filter = KeyFilter {
+                visibility: &Visibility::ALL,
+                selection: &selection,
+                consumers,
+            };
+            let reads = Cell::new(0_usize);
+            let count_read = |_: Rule| {
+                reads.set(reads.get() + 1);
+                true
+            };
+            let found = view.most_used(100, count_read, filter, &remote_names);
+            assert_eq!([found.keys, reads.get()], [expected; 2]);
+        }
     }
 
     #[test]
@@ -141,6 +192,7 @@ mod tests {
                     ..KeySelection::default()
                 },
                 visibility: Visibility::new(team.map(name)),
+                consumers: None,
                 of_quotas,
             };
             let forgotten_at_s = Timestamp::now().as_secs() + 2 * 86_400;

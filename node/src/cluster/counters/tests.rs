@@ -84,8 +84,11 @@ fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
     let most_used = counters.view.most_used(
         1,
         |_| true,
-        &model::Visibility::ALL,
-        &KeySelection::default(),
+        KeyFilter {
+            visibility: &model::Visibility::ALL,
+            selection: &KeySelection::default(),
+            consumers: None,
+        },
         &Default::default(),
     );
     most_used.items[0]

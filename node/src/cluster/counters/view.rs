@@ -3,7 +3,7 @@
 
 use std::{
     cmp::Ordering,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base::limit_key::consumer_in;
 use limits::{Key, KeyName, Lag, Limiter, NodeBoot, Rule, ShortNodeId, Timestamp, Usage};
 use model::{NodeId, Usage as CommittedUsage, Visibility, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
@@ -36,6 +37,46 @@ pub(crate) struct View {
     pub(crate) has_caught_up: AtomicBool,
     /// Has one permit, for [`View::scan`].
     scans: Arc<Semaphore>,
+}
+
+/// Selects keys by their names.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyFilter<'a> {
+    /// A team gets only the keys of its own policies, because a shared policy also counts the
+    /// requests of other owners.
+    pub(crate) visibility: &'a Visibility,
+    pub(crate) selection: &'a KeySelection,
+    /// Only the keys of these consumers.
+    pub(crate) consumers: Option<&'a BTreeSet<String>>,
+}
+
+impl KeyFilter<'_> {
+    /// True if all keys match, also those without a name.
+    pub(crate) fn selects_all(self) -> bool {
+        self.visibility.is_all()
+            && *self.selection == KeySelection::default()
+            && self.consumers.is_none()
+    }
+
+    pub(super) fn matches(self, name: &KeyName) -> bool {
+        self.visibility.includes(&name.limit.policy)
+            && self.selection.matches(&name.limit.policy, &name.by)
+            && self.consumers.is_none_or(|consumers| {
+                consumer_in(&name.by).is_some_and(|consumer| consumers.contains(consumer))
+            })
+    }
+
+    /// Returns the only keys that can match, or `None` if any key can.
+    pub(super) fn candidates(self, limiter: &Limiter) -> Option<BTreeSet<Key>> {
+        if let Some(consumer) = &self.selection.consumer {
+            return Some(BTreeSet::from_iter(
+                limiter.keys_of_consumer(consumer.as_str()),
+            ));
+        }
+        let consumers = self.consumers?.iter();
+        let keys = consumers.flat_map(|consumer| limiter.keys_of_consumer(consumer));
+        Some(keys.collect())
+    }
 }
 
 /// The [`Lag`]s behind one peer, for which no snapshot was fetched yet.
@@ -162,32 +203,33 @@ impl View {
         self.started_ms.store(start.at_ms, Relaxed);
     }
 
-    /// Returns the `count` most used keys of the selection whose rule is wanted. A key without a
-    /// name matches only the empty selection of the platform. `remote_names` are the names of
-    /// selected keys on other nodes.
-    ///
-    /// A team gets only the keys of its own policies, because a shared policy also counts the
-    /// requests of other owners.
+    /// Returns the `count` most used keys that match the filter and have a wanted rule.
+    /// `remote_names` are the names of matching keys on other nodes.
     pub(crate) fn most_used(
         &self,
         count: usize,
         is_wanted: impl Fn(Rule) -> bool,
-        visibility: &Visibility,
-        selection: &KeySelection,
+        filter: KeyFilter<'_>,
         remote_names: &HashMap<Key, KeyName>,
     ) -> MostUsed {
-        let selects_all = visibility.is_all() && *selection == KeySelection::default();
-        let matches = |name: &KeyName| {
-            visibility.includes(&name.limit.policy)
-                && selection.matches(&name.limit.policy, &name.by)
-        };
+        let selects_all = filter.selects_all();
         let mut selected = Vec::new();
-        let now = Timestamp::now();
-        self.limiter.for_each_key(now, is_wanted, |usage, name| {
-            if selects_all || name.is_some_and(matches) || remote_names.contains_key(&usage.key) {
+        let visit = |usage: Usage, name: Option<&KeyName>| {
+            if selects_all
+                || name.is_some_and(|name| filter.matches(name))
+                || remote_names.contains_key(&usage.key)
+            {
                 selected.push(usage);
             }
-        });
+        };
+        let now = Timestamp::now();
+        match filter.candidates(&self.limiter) {
+            Some(mut keys) => {
+                keys.extend(remote_names.keys().copied());
+                self.limiter.for_keys(keys, now, is_wanted, visit);
+            }
+            None => self.limiter.for_each_key(now, is_wanted, visit),
+        }
 
         let keys = selected.len();
         // Partition first, so that only the returned keys are sorted.
