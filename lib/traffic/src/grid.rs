@@ -35,6 +35,11 @@ impl<const N: usize> Grid<N> {
             .map(move |(key, row)| (key.map(|id| names.name(id)), row))
     }
 
+    /// Returns all rows in any order, with the ids of their keys.
+    pub(crate) fn iter_ids(&self) -> impl Iterator<Item = ([u32; N], &LatencyStats)> {
+        self.0.iter().map(|(key, row)| (*key, row))
+    }
+
     /// Merges `other`. `ids` maps its ids to the ids of `self`.
     pub(crate) fn merge(&mut self, other: &Self, ids: &[u32]) {
         for (key, row) in &other.0 {

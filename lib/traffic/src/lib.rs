@@ -62,7 +62,7 @@ pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Quer
 pub use record::{Fault, Record, ReportedClient, Variant, Verdict};
 pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, TargetResponse, Totals};
-pub use summary::{InvalidSummary, Parts, Summary};
+pub use summary::{InvalidSummary, Parts, Selection, Summary};
 
 /// The maximum number of rows of one kind that [`Counts`] adds up, such as pairs of route and
 /// consumer. Further rows count as [`OTHERS`]. A [`Bill`] has no limit.

@@ -27,9 +27,12 @@ mod bill;
 mod build;
 mod columns;
 mod histograms;
+mod pages;
 mod sampled;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -37,6 +40,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     bill::BillPart,
     columns::{Callers, GridColumns, Routes, TotalsPart},
+    pages::Page,
     sampled::SampledPart,
 };
 
@@ -91,6 +95,24 @@ impl Parts {
         bill: true,
         ..Self::ROUTES
     };
+}
+
+/// What a reader needs of a summary.
+#[derive(Debug, Clone, Copy)]
+pub struct Selection<'a> {
+    /// The parts besides the totals.
+    pub parts: Parts,
+    /// [`Parts::consumers`] needs only the rows of these consumers. It may have others too.
+    pub consumers: Option<&'a BTreeSet<String>>,
+}
+
+impl From<Parts> for Selection<'_> {
+    fn from(parts: Parts) -> Self {
+        Self {
+            parts,
+            consumers: None,
+        }
+    }
 }
 
 /// The sums of a minute, an hour or a day.
@@ -158,6 +180,9 @@ struct Envelope {
     gap_from_s: Option<u64>,
     #[prost(message, optional, tag = "13")]
     bill: Option<Packed>,
+    /// Empty, or the same rows as `callers`.
+    #[prost(message, repeated, tag = "14")]
+    pages: Vec<Page>,
 }
 
 impl Envelope {
@@ -262,10 +287,25 @@ impl Summary {
         self.totals.encoded_len() + parts.into_iter().flatten().sum::<usize>()
     }
 
-    /// Encodes the summary for storage and for sending to other nodes.
+    /// Encodes the summary for sending to other nodes, and for their copies.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let envelope = Envelope {
+        self.envelope().encode_to_vec()
+    }
+
+    /// Encodes the summary for its own node. With many consumers that takes more space, but
+    /// [`Self::decode`] can read a few of them without the others.
+    #[must_use]
+    pub fn encode_with_pages(&self) -> Vec<u8> {
+        let mut envelope = self.envelope();
+        if let Some(callers) = &self.callers {
+            envelope.pages = pages::split(callers, self.to_s);
+        }
+        envelope.encode_to_vec()
+    }
+
+    fn envelope(&self) -> Envelope {
+        Envelope {
             format: FORMAT,
             from_s: self.from_s,
             to_s: self.to_s,
@@ -279,15 +319,19 @@ impl Summary {
             targets: self.targets.as_ref().map(pack),
             sampled: self.sampled.as_ref().map(pack),
             bill: self.bill.as_ref().map(pack),
-        };
-        envelope.encode_to_vec()
+            pages: Vec::new(),
+        }
     }
 
-    /// Reads the totals of a summary and these parts. The bytes are untrusted.
+    /// Reads the totals of a summary and the selected parts. The bytes are untrusted.
     ///
     /// # Errors
     /// If a newer version wrote the summary, or it is damaged.
-    pub fn decode(bytes: &[u8], parts: Parts) -> Result<Self, InvalidSummary> {
+    pub fn decode<'a>(
+        bytes: &[u8],
+        selection: impl Into<Selection<'a>>,
+    ) -> Result<Self, InvalidSummary> {
+        let Selection { parts, consumers } = selection.into();
         let envelope = Envelope::decode(bytes).map_err(|_| InvalidSummary::Damaged("envelope"))?;
         match envelope.format {
             FORMAT => {}
@@ -302,12 +346,16 @@ impl Summary {
         let totals = unpack(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
         // Version 0.4.0 writes no bill, so its consumers stand in.
         let lacks_bill = parts.bill && envelope.bill.is_none();
-        let callers = unpack(
-            &envelope.callers,
-            parts.consumers || lacks_bill,
-            "consumers",
-            Callers::is_valid,
-        )?;
+        let can_use_pages = parts.consumers && !lacks_bill && !envelope.pages.is_empty();
+        let callers = match consumers.filter(|_| can_use_pages) {
+            Some(consumers) => Some(pages::read(&envelope.pages, consumers, envelope.to_s)?),
+            None => unpack(
+                &envelope.callers,
+                parts.consumers || lacks_bill,
+                "consumers",
+                Callers::is_valid,
+            )?,
+        };
         let is_too_large = |bill: &Packed| bill.size as usize > BILL_BYTES_MAX;
         let bill = if lacks_bill {
             callers.as_ref().map(BillPart::from_callers)

@@ -2,7 +2,7 @@
 
 use base::clock::Timestamp;
 
-use super::{Parts, Summary};
+use super::{Parts, Summary, columns::Callers};
 use crate::{BillQuery, Counts, stats::Mergeable};
 
 impl Summary {
@@ -73,29 +73,8 @@ impl Counts {
         self.bill.add(summary, &BillQuery::ALL, &is_wanted);
 
         if let Some(callers) = &summary.callers {
-            let routes: Vec<Option<u32>> = callers
-                .routes
-                .iter()
-                .map(|name| is_wanted(name).then(|| self.routes.intern(name)))
-                .collect();
-            let consumers: Vec<Option<u32>> = callers
-                .consumers
-                .iter()
-                .map(|name| is_wanted_consumer(name).then(|| self.consumers.intern(name)))
-                .collect();
             let end_s = summary.gap_from_s.unwrap_or(summary.to_s);
-            for (route, consumer, caller) in callers.rows(end_s) {
-                if let Some(Some(route)) = routes.get(route)
-                    && let Some(Some(consumer)) = consumers.get(consumer)
-                {
-                    self.add_caller(*route, *consumer, &caller);
-                }
-            }
-            callers.failures.add_to::<4>(
-                &mut self.failures,
-                &mut self.keys,
-                |[route, _, _, consumer]| is_wanted(route) && is_wanted_consumer(consumer),
-            );
+            self.add_callers(callers, end_s, &is_wanted, is_wanted_consumer);
         }
 
         if let Some(targets) = &summary.targets {
@@ -103,5 +82,38 @@ impl Counts {
                 is_wanted(route)
             });
         }
+    }
+
+    /// Adds the callers and failures of the wanted routes and consumers, from a summary whose
+    /// counts end at `end_s`.
+    pub(super) fn add_callers(
+        &mut self,
+        callers: &Callers,
+        end_s: u64,
+        is_wanted: impl Fn(&str) -> bool,
+        is_wanted_consumer: impl Fn(&str) -> bool,
+    ) {
+        let routes: Vec<Option<u32>> = callers
+            .routes
+            .iter()
+            .map(|name| is_wanted(name).then(|| self.routes.intern(name)))
+            .collect();
+        let consumers: Vec<Option<u32>> = callers
+            .consumers
+            .iter()
+            .map(|name| is_wanted_consumer(name).then(|| self.consumers.intern(name)))
+            .collect();
+        for (route, consumer, caller) in callers.rows(end_s) {
+            if let Some(Some(route)) = routes.get(route)
+                && let Some(Some(consumer)) = consumers.get(consumer)
+            {
+                self.add_caller(*route, *consumer, &caller);
+            }
+        }
+        callers.failures.add_to::<4>(
+            &mut self.failures,
+            &mut self.keys,
+            |[route, _, _, consumer]| is_wanted(route) && is_wanted_consumer(consumer),
+        );
     }
 }

@@ -1,12 +1,17 @@
 //! Builds a [`Summary`], the columnar form of statistics, from the [`Counts`] in memory.
 
-use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, ops::Range};
+use std::{
+    borrow::Cow,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use ahash::HashMap;
 use base::clock::Timestamp;
 
 use super::{
-    Parts, Summary,
+    Parts, Selection, Summary,
     bill::BillPart,
     columns::{
         Callers, GridColumns, Routes, StatsColumns, StringColumn, TotalsPart, clear_if_all_zero,
@@ -162,6 +167,51 @@ impl Counts {
         }
     }
 
+    /// Like [`Self::summary`], but sorts and copies only the rows of the selected consumers.
+    #[must_use]
+    pub fn summary_of(&self, period: Range<Timestamp>, selection: Selection<'_>) -> Summary {
+        let Selection { parts, consumers } = selection;
+        let Some(consumers) = consumers.filter(|_| parts.consumers) else {
+            return self.summary(period, parts);
+        };
+
+        let other_parts = Parts {
+            consumers: false,
+            ..parts
+        };
+        let mut summary = self.summary(period, other_parts);
+        summary.callers = Some(self.select_consumers(consumers).callers_part(summary.to_s));
+        summary
+    }
+
+    /// Returns only the callers and failures of these consumers.
+    fn select_consumers(&self, consumers: &BTreeSet<String>) -> Self {
+        let find_ids = |names: &Names| -> BTreeSet<u32> {
+            let ids = consumers.iter().filter_map(|name| names.find(name));
+            ids.collect()
+        };
+        let mut selected = Self::default();
+
+        let wanted = find_ids(&self.consumers);
+        for ((route, consumer), caller) in &self.callers {
+            if wanted.contains(consumer) {
+                let route = selected.route_id(self.routes.names.name(*route));
+                let consumer = selected.consumer_id(self.consumers.name(*consumer));
+                selected.add_caller(route, consumer, caller);
+            }
+        }
+
+        let wanted = find_ids(&self.keys);
+        for (key, row) in self.failures.iter_ids() {
+            let [.., consumer] = key;
+            if wanted.contains(&consumer) {
+                let ids = key.map(|id| selected.key_id(self.keys.name(id)));
+                selected.failures.row(ids).merge(row);
+            }
+        }
+        selected
+    }
+
     fn totals_part(&self) -> TotalsPart {
         let mut stats = StatsWriter::new(&self.codes);
         stats.push(&self.totals.stats);
@@ -189,7 +239,7 @@ impl Counts {
     }
 
     /// Returns the part with the consumers of each route, for a summary that ends at `to_s`.
-    fn callers_part(&self, to_s: u64) -> Callers {
+    pub(super) fn callers_part(&self, to_s: u64) -> Callers {
         let mut part = Callers {
             failures: self.grid_columns(&self.failures),
             ..Callers::default()

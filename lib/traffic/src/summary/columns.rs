@@ -433,6 +433,16 @@ impl GridColumns {
         }
     }
 
+    /// Returns the key and the tally of each row. The columns must have passed [`Self::is_valid`].
+    pub(super) fn tally_rows<const N: usize>(&self) -> impl Iterator<Item = ([&str; N], Tally)> {
+        let names: Vec<&str> = self.names.iter().collect();
+        let (keys, _) = self.keys.as_chunks::<N>();
+        keys.iter().enumerate().map(move |(row, key)| {
+            let key = key.map(|position| names[position as usize]);
+            (key, self.tallies.row(row))
+        })
+    }
+
     /// True if the columns fit together, for keys of `N` names.
     pub(super) fn is_valid<const N: usize>(&self) -> bool {
         self.names.is_valid()

@@ -94,6 +94,85 @@ fn a_sum_for_one_consumer_has_only_its_rows_and_gives_the_same_answers() {
     }
 }
 
+/// Returns a request of each of many consumers on two routes. A third of them fail.
+fn many_consumers() -> Counts {
+    let mut counts = Counts::new(&["timeout"]);
+    for number in 0..=pages::UNPAGED_CONSUMERS_MAX as u64 {
+        for route in ["orders", "search"] {
+            let record = Record {
+                ended_at: Timestamp::from_secs(number % 60),
+                bytes_in: number,
+                route: counts.route_id(route),
+                consumer: counts.consumer_id(&format!("c{number:04}")),
+                status: if number.is_multiple_of(3) { 504 } else { 200 },
+                code: u8::from(number.is_multiple_of(3)),
+                ..Record::default()
+            };
+            counts.count(&record);
+        }
+    }
+    counts
+}
+
+#[test]
+fn a_selection_of_consumers_has_exactly_their_rows() {
+    let period = || Timestamp::range_from_secs(0..60);
+    let counts = many_consumers();
+    let all = counts.summary(period(), Parts::ALL);
+    let encoded = all.encode_with_pages();
+    assert_eq!(Summary::decode(&encoded, Parts::ALL).unwrap(), all);
+
+    for names in ["c0000", "c0510,c0511,c0512,c0513", "a,c2046,c2048,z", ""] {
+        let consumers: BTreeSet<String> = names.split(',').map(str::to_owned).collect();
+        let mut expected = Counts::default();
+        expected.add_for_consumers(&all, |name| consumers.contains(name));
+        let expected = expected.summary(period(), Parts::ALL).callers;
+
+        let selection = Selection {
+            parts: Parts::ALL,
+            consumers: Some(&consumers),
+        };
+        let decoded = Summary::decode(&encoded, selection).unwrap();
+        assert_eq!(decoded.callers, expected, "{names}");
+        assert_eq!(
+            counts.summary_of(period(), selection).callers,
+            expected,
+            "{names}"
+        );
+    }
+}
+
+#[test]
+fn one_consumer_is_read_from_one_page() {
+    let all = many_consumers().summary(Timestamp::range_from_secs(0..60), Parts::ALL);
+    let mut envelope = Envelope::decode(&all.encode_with_pages()[..]).unwrap();
+    envelope.callers = Some(Packed::default());
+    for page in envelope.pages.iter_mut().skip(1) {
+        page.callers = None;
+    }
+
+    let encoded = envelope.encode_to_vec();
+    let rows_of = |number: usize| {
+        let consumers = BTreeSet::from([format!("c{number:04}")]);
+        let selection = Selection {
+            parts: Parts::ALL,
+            consumers: Some(&consumers),
+        };
+        Summary::decode(&encoded, selection).map(|summary| summary.callers.unwrap().positions.len())
+    };
+    assert_eq!(rows_of(pages::PAGE_CONSUMERS - 1), Ok(2));
+    assert_eq!(
+        rows_of(pages::PAGE_CONSUMERS),
+        Err(InvalidSummary::Damaged("consumers"))
+    );
+}
+
+#[test]
+fn a_summary_with_few_consumers_has_no_pages() {
+    let summary = counts().summary(Timestamp::range_from_secs(0..60), Parts::ALL);
+    assert_eq!(summary.encode_with_pages(), summary.encode());
+}
+
 proptest! {
     #[test]
     fn callers_are_in_the_order_of_their_names(
