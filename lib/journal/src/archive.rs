@@ -1,7 +1,8 @@
 //! A size-limited archive of timestamped records. It deletes the oldest records by removing files.
 //!
-//! Only the newest segment of a series is ever written. A torn record is zeroed before the next
-//! write. So corruption loses only the later records of the same segment.
+//! Only the newest segment of a series is ever written, and only while it is intact. Damage is
+//! never repaired, so readers learn of the loss for as long as the segment is kept. An interrupted
+//! write counts as damage: it looks the same, and it has lost a record too.
 //!
 //! There is no index of records. Reading one record reads its file, which has at most 4 MiB, or
 //! only that record.
@@ -9,6 +10,7 @@
 //! Why not redb: its file doubles when it grows and hardly shrinks, so it can't keep a limit of
 //! space. A damaged file can also make it panic. Removing whole files works even on a full disk.
 
+mod scan;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -23,13 +25,17 @@ use std::{
 use base::clock::Timestamp;
 use prost::Message;
 
+use self::scan::{Entry, scan};
 pub use self::select::{Selection, Unreadable};
 use crate::{
     Error,
     files::Files,
     frame,
-    segment::{self, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment, Stop},
+    segment::{self, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment},
 };
+
+/// The maximum size of the frame with a header. A header and a record together are larger.
+const HEAD_FRAME_BYTES_MAX: usize = 21;
 
 /// Records of one kind, such as the summaries of minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +64,8 @@ struct SegmentInfo {
     number: u64,
     bytes: u64,
     first_s: u64,
+    /// False if damage hides the time of the first record. Then `first_s` is only a lower bound.
+    has_known_start: bool,
 }
 
 /// The segments of one series.
@@ -79,8 +87,7 @@ pub struct Archive {
 
 impl Archive {
     /// Opens the archive in this directory, or creates it. If its files have more than `bytes_max`
-    /// bytes, the oldest records of the first series are deleted first. Segments without a valid
-    /// header are deleted at once.
+    /// bytes, the oldest records of the first series are deleted first.
     ///
     /// # Errors
     /// If the disk fails.
@@ -180,23 +187,35 @@ impl Archive {
     }
 }
 
+/// Returns the time of the first record, or `None` if both it and the header are damaged.
+fn read_first_s(segment: &Segment) -> Result<Option<u64>, Error> {
+    if let Ok(head) = segment.read_head()?
+        && let Ok(State { first_s }) = State::decode(&head.state[..])
+    {
+        return Ok(Some(first_s));
+    }
+
+    let bytes = segment.read_all()?;
+    let entries = scan(segment.number, &bytes);
+    Ok(entries.iter().find_map(|entry| match entry {
+        Entry::Record { at, time_s, .. } if *at <= HEAD_FRAME_BYTES_MAX => Some(*time_s),
+        _ => None,
+    }))
+}
+
 impl SeriesStore {
     fn open(files: &dyn Files, folder: PathBuf, series: Series) -> Result<Self, Error> {
-        let mut segments = Vec::new();
+        let mut segments = Vec::<SegmentInfo>::new();
         for number in segment::list(files, &folder)? {
             let segment = Segment::open(files, &folder, number)?;
-            if let Ok(head) = segment.read_head()?
-                && let Ok(State { first_s }) = State::decode(&head.state[..])
-            {
-                segments.push(SegmentInfo {
-                    number,
-                    bytes: segment.file_length()?,
-                    first_s,
-                });
-            } else {
-                // The process ended while it created this segment, or the file is damaged.
-                segment::remove(files, &folder, number)?;
-            }
+            let first_s = read_first_s(&segment)?;
+            let previous_s = segments.last().map_or(0, |previous| previous.first_s);
+            segments.push(SegmentInfo {
+                number,
+                bytes: segment.file_length()?,
+                first_s: first_s.unwrap_or(previous_s),
+                has_known_start: first_s.is_some(),
+            });
         }
 
         Ok(Self {
@@ -209,10 +228,13 @@ impl SeriesStore {
 
     /// True if there is an oldest segment, and the others cover [`Series::retention_min`].
     fn can_shrink(&self) -> bool {
-        let others_s = match self.segments.as_slice() {
-            [] => return false,
+        let Some((_, others)) = self.segments.split_first() else {
+            return false;
+        };
+        let mut known = others.iter().filter(|other| other.has_known_start);
+        let others_s = match (known.next(), known.next_back()) {
             // The clock may have been set back.
-            [_, second, .., newest] => newest.first_s.abs_diff(second.first_s),
+            (Some(second), Some(newest)) => newest.first_s.abs_diff(second.first_s),
             _ => 0,
         };
         others_s >= self.series.retention_min.as_secs()
@@ -233,7 +255,9 @@ impl SeriesStore {
     /// set back.
     fn end_s(&self, index: usize) -> Option<u64> {
         let (segment, later) = self.segments.get(index..)?.split_first()?;
-        let next = later.iter().find(|next| next.first_s >= segment.first_s)?;
+        let next = later
+            .iter()
+            .find(|next| next.has_known_start && next.first_s >= segment.first_s)?;
         let lateness_s = self.series.lateness_max.as_secs();
         Some(next.first_s.saturating_add(lateness_s))
     }
@@ -287,10 +311,8 @@ impl SeriesStore {
             .and_then(|()| newest.file.sync());
 
         // A failed write may have made the file longer, too.
-        if let Ok(length) = newest.file.length()
-            && let Some(info) = self.segments.last_mut()
-        {
-            info.bytes = length;
+        if let Some(info) = self.segments.last_mut() {
+            info.bytes = newest.file.length().unwrap_or(newest.end);
         }
         appended.map_err(|error| Error::io(&newest.path, &error))?;
         self.newest = Some(newest);
@@ -312,38 +334,27 @@ impl SeriesStore {
             number,
             bytes: segment.end,
             first_s,
+            has_known_start: true,
         });
         Ok(segment)
     }
 
-    /// Opens the newest segment for writing. Zeroes a torn record at its end, so that its bytes
-    /// can't be read as part of later records. A damaged segment stays as it is, so that readers
-    /// learn of the loss.
-    fn resume(&mut self, files: &dyn Files) -> Result<Option<Segment>, Error> {
+    /// Opens the newest segment for writing, unless it is damaged.
+    fn resume(&self, files: &dyn Files) -> Result<Option<Segment>, Error> {
         let Some(newest) = self.segments.last() else {
             return Ok(None);
         };
 
         let mut segment = Segment::open(files, &self.folder, newest.number)?;
         let bytes = segment.read_all()?;
-        let stop = loop {
-            match segment::next_frame(segment.number, &bytes, segment.end) {
-                Ok((_, position)) => segment.end += position.bytes as u64,
-                Err(stop) => break stop,
-            }
-        };
-
-        if stop != Stop::End {
-            if select::has_next_frame(segment.number, &bytes, segment.end) {
-                return Ok(None);
-            }
-            let torn_bytes = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
-            segment
-                .file
-                .write_at(&vec![0; torn_bytes], segment.end)
-                .map_err(|error| Error::io(&segment.path, &error))?;
-            segment.sync()?;
+        let entries = scan(segment.number, &bytes);
+        if entries
+            .iter()
+            .any(|entry| matches!(entry, Entry::Damage { .. }))
+        {
+            return Ok(None);
         }
+        segment.end = bytes.len() as u64;
         Ok(Some(segment))
     }
 }

@@ -3,7 +3,7 @@
 //! - A [`Chain`] keeps every record that was made durable, or reports the loss. It stores the Raft
 //!   log.
 //! - An [`Archive`] keeps as many records as fit, and deletes the oldest. Damage loses only the
-//!   later records of one file. It stores the summaries of traffic.
+//!   records that it hits. It stores the summaries of traffic.
 //! - A [`Spool`] is a queue: it keeps records until their reader has confirmed them. It buffers log
 //!   lines for their sink.
 //!
@@ -16,7 +16,7 @@
 //! | | `Chain` | `Archive` |
 //! |---|---|---|
 //! | when opened | reads everything | reads only the headers |
-//! | damage | is an error, so the node does not start | loses the later records of the file |
+//! | damage | is an error, so the node does not start | loses only the damaged records |
 //! | after a failed write | refuses all writes until a restart | continues with the next record |
 //! | deletes | what its user no longer needs | the oldest records, by age or for space |
 //!

@@ -266,17 +266,8 @@ pub(crate) enum Stop {
     Torn(String),
 }
 
-/// Reads the frame at byte `at` in the bytes of a whole segment. Returns its payload and its
-/// position.
-pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], Position), Stop> {
-    let rest = usize::try_from(at)
-        .ok()
-        .and_then(|at| bytes.get(at..))
-        .unwrap_or_default();
-    open_frame(segment, rest, at)
-}
-
-/// Like [`next_frame`], where `rest` begins at byte `at` of the segment.
+/// Reads the frame at the start of `rest`, which begins at byte `at` of the segment. Returns its
+/// payload and its position.
 pub(crate) fn open_frame(segment: u64, rest: &[u8], at: u64) -> Result<(&[u8], Position), Stop> {
     match frame::open(segment, at, rest) {
         Ok(Some((payload, bytes))) => Ok((payload, Position { segment, at, bytes })),

@@ -4,7 +4,13 @@
 //! A fourth series has only the bill of each day. It has its own archive without a quota, so it is
 //! never deleted for room.
 
-use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock::Timestamp;
 use journal::{Archive, Series, SystemFiles};
@@ -398,14 +404,23 @@ impl Store {
         let mut remaining = Vec::new();
         let mut covered_to_s = gap.start;
         if first_s < end_s {
+            let mut seen_s = BTreeSet::new();
             let unreadable =
                 self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
+                    // A period is closed again if its summary can't be read at that time.
+                    if series != MINUTES && !seen_s.insert(time_s) {
+                        return;
+                    }
                     each(summary);
                     if covered_to_s < time_s {
                         remaining.push(covered_to_s..time_s);
                     }
                     covered_to_s = covered_to_s.max(time_s + length_s);
                 });
+            // A minute can have several parts, so a readable part covers no other.
+            if series == MINUTES {
+                remaining.extend_from_slice(&unreadable);
+            }
             lost.extend(unreadable);
         }
         if covered_to_s < gap.end {
@@ -605,31 +620,66 @@ mod tests {
         counts.bill.is_incomplete
     }
 
-    /// Changes a byte in the middle of the only file of a series.
-    fn damage(folder: &Path, series: usize) {
-        let mut files = std::fs::read_dir(folder.join(SERIES[series].name)).unwrap();
+    /// Changes the only file of the minutes.
+    fn damage(folder: &Path, change: fn(&mut [u8])) {
+        let mut files = std::fs::read_dir(folder.join(SERIES[MINUTES].name)).unwrap();
         let path = files.next().unwrap().unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
+        change(&mut bytes);
         std::fs::write(path, bytes).unwrap();
+    }
+
+    /// Stores three minutes, the last one in two parts, and damages their file.
+    fn check_damaged_minutes(readable: u64, change: fn(&mut [u8])) {
+        let folder = tempfile::tempdir().unwrap();
+        let restart = || store(folder.path());
+        for offset_s in [0, 60, 120, 150] {
+            add_billed(&restart(), FIRST_S + offset_s);
+        }
+        let day = FIRST_S..FIRST_S + DAY_S;
+        assert!(!is_incomplete(&restart(), day.clone()));
+
+        damage(folder.path(), change);
+        assert_eq!(bill(&restart(), 1), [format!("paid {readable}")]);
+        add_billed(&restart(), FIRST_S + 180);
+        assert!(is_incomplete(&restart(), FIRST_S..FIRST_S + 240));
+
+        add_billed(&restart(), day.end - MINUTE_S);
+        assert!(is_incomplete(&restart(), day.clone()));
+        assert!(!is_incomplete(
+            &restart(),
+            day.end + HOUR_S..day.end + DAY_S
+        ));
     }
 
     #[test]
     fn a_damaged_minute_makes_the_bill_incomplete_also_after_it_was_added_up() {
-        let folder = tempfile::tempdir().unwrap();
-        for minute in 0..5 {
-            add_billed(&store(folder.path()), FIRST_S + minute * MINUTE_S);
-        }
-        let day = FIRST_S..FIRST_S + DAY_S;
-        assert!(!is_incomplete(&store(folder.path()), day.clone()));
+        check_damaged_minutes(3, |bytes| bytes[40] ^= 1);
+    }
 
-        damage(folder.path(), MINUTES);
+    #[test]
+    fn a_damaged_header_makes_the_bill_incomplete_and_keeps_its_requests() {
+        check_damaged_minutes(4, |bytes| bytes[6] ^= 1);
+    }
+
+    #[test]
+    fn a_damaged_length_makes_the_bill_incomplete() {
+        // The header has 16 bytes.
+        check_damaged_minutes(3, |bytes| bytes[18] ^= 1);
+    }
+
+    #[test]
+    fn a_damaged_last_record_makes_the_bill_incomplete() {
+        check_damaged_minutes(3, |bytes| *bytes.last_mut().unwrap() ^= 1);
+    }
+
+    #[test]
+    fn an_hour_that_was_closed_twice_counts_once() {
+        let folder = tempfile::tempdir().unwrap();
         let store = store(folder.path());
-        assert!(is_incomplete(&store, day.clone()));
-        add_billed(&store, day.end - MINUTE_S);
-        assert!(is_incomplete(&store, day.clone()));
-        assert!(!is_incomplete(&store, day.end + HOUR_S..day.end + DAY_S));
+        add_billed(&store, FIRST_S + HOUR_S - MINUTE_S);
+        store.close(HOURS, FIRST_S..FIRST_S + HOUR_S);
+        assert_eq!(bill(&store, 1), ["paid 1"]);
     }
 
     #[test]

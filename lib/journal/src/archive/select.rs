@@ -1,15 +1,17 @@
 //! Reads records of an archive.
 
-use std::{io::Read, ops::Range, path::PathBuf, sync::Arc};
+use std::{ops::Range, path::PathBuf, sync::Arc};
 
 use base::clock::Timestamp;
 
-use super::SeriesStore;
+use super::{
+    SeriesStore,
+    scan::{Entry, scan},
+};
 use crate::{
     Error,
-    files::{Files, OpenFile, Sequential},
-    frame::LENGTH_BYTES,
-    segment::{self, RECORD, Stop},
+    files::{Files, OpenFile},
+    segment,
 };
 
 /// The segments that may contain the records of a time range. Their files stay open, so they can be
@@ -24,8 +26,8 @@ struct OpenSegment {
     number: u64,
     path: PathBuf,
     file: Arc<dyn OpenFile>,
-    /// True for the newest segment of the series, which may be written at the same time.
-    is_newest: bool,
+    /// Its size when it was selected. A later record may be only partly written yet.
+    bytes: u64,
     /// The times that its records can have.
     times_s: Range<u64>,
     lateness_s: u64,
@@ -63,7 +65,7 @@ impl SeriesStore {
                 number: segment.number,
                 path,
                 file,
-                is_newest: index + 1 == self.segments.len(),
+                bytes: segment.bytes,
                 times_s: segment.first_s.saturating_sub(lateness_s)
                     ..self
                         .end_s(index)
@@ -76,67 +78,57 @@ impl SeriesStore {
 }
 
 impl Selection {
-    /// Calls `each` with the time and content of each record, in storage order. Returns the rest of
-    /// each file that can't be read to its end.
+    /// Calls `each` with the time and content of each record, in storage order. Returns the parts
+    /// of the files that can't be read.
     pub fn read(&self, mut each: impl FnMut(Timestamp, &[u8])) -> Vec<Unreadable> {
         let mut unreadable = Vec::new();
         for segment in &self.segments {
-            let mut times_s = segment.times_s.clone();
-            let result = segment.read(|time_s, record| {
-                times_s.start = time_s.saturating_sub(segment.lateness_s);
+            unreadable.extend(segment.read(|time_s, record| {
                 if self.times_s.contains(&time_s) {
                     each(Timestamp::from_secs(time_s), record);
                 }
-            });
-            if let Err(error) = result {
-                unreadable.push(Unreadable { error, times_s });
-            }
+            }));
         }
         unreadable
     }
 }
 
 impl OpenSegment {
-    fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Result<(), Error> {
-        let mut bytes = Vec::new();
-        Sequential::new(self.file.clone())
-            .read_to_end(&mut bytes)
-            .map_err(|error| Error::io(&self.path, &error))?;
+    fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Vec<Unreadable> {
+        let mut times_s = self.times_s.clone();
+        let bytes = match segment::read(&*self.file, 0, self.bytes) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                let error = Error::io(&self.path, &error);
+                return vec![Unreadable { error, times_s }];
+            }
+        };
 
-        let mut offset = 0;
-        loop {
-            let (payload, position) = match segment::next_frame(self.number, &bytes, offset) {
-                Ok(frame) => frame,
-                // The last record is being written, or its write was interrupted.
-                Err(Stop::Torn(_))
-                    if self.is_newest && !has_next_frame(self.number, &bytes, offset) =>
-                {
-                    return Ok(());
+        // The records before and after the damage bound its times.
+        let mut unreadable = Vec::new();
+        let mut entries = scan(self.number, &bytes).into_iter().peekable();
+        while let Some(entry) = entries.next() {
+            match entry {
+                Entry::Record {
+                    time_s, content, ..
+                } => {
+                    times_s.start = time_s.saturating_sub(self.lateness_s);
+                    each(time_s, content);
                 }
-                Err(Stop::Torn(reason)) => {
-                    return Err(Error::damaged_at(&self.path, offset, reason));
+                Entry::Damage { at } => {
+                    let end_s = match entries.peek() {
+                        Some(Entry::Record { time_s, .. }) => {
+                            time_s.saturating_add(self.lateness_s).saturating_add(1)
+                        }
+                        _ => times_s.end,
+                    };
+                    unreadable.push(Unreadable {
+                        error: Error::damaged_at(&self.path, at as u64, "there is no valid record"),
+                        times_s: times_s.start..end_s,
+                    });
                 }
-                Err(Stop::End) => return Ok(()),
-            };
-            offset += position.bytes as u64;
-
-            // Skip the header, and any record kinds that newer versions may add.
-            if let Some((&RECORD, payload)) = payload.split_first()
-                && let Some((time_s, record)) = payload.split_first_chunk::<8>()
-            {
-                each(u64::from_le_bytes(*time_s), record);
             }
         }
+        unreadable
     }
-}
-
-/// True if a valid frame follows the invalid one at byte `at`. Then that one is damaged, because an
-/// interrupted write is always the last.
-pub(super) fn has_next_frame(number: u64, bytes: &[u8], at: u64) -> bool {
-    let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..));
-    rest.and_then(<[u8]>::first_chunk::<LENGTH_BYTES>)
-        .is_some_and(|length| {
-            let next = at + LENGTH_BYTES as u64 + u64::from(u32::from_le_bytes(*length));
-            segment::next_frame(number, bytes, next).is_ok()
-        })
 }

@@ -29,10 +29,10 @@ fn record(time_s: u64) -> Vec<u8> {
     format!("{time_s:0200}").into_bytes()
 }
 
-/// The times of the records in a series. Checks their content.
-fn times(archive: &Archive, series: usize, range: Range<u64>) -> Vec<u64> {
+/// The times of the records in a series, and its unreadable parts. Checks the records' content.
+fn read(archive: &Archive, series: usize, range: Range<u64>) -> (Vec<u64>, Vec<Unreadable>) {
     let mut times = Vec::new();
-    let errors = archive
+    let unreadable = archive
         .select(series, Timestamp::range_from_secs(range))
         .unwrap()
         .read(|time, content| {
@@ -40,7 +40,13 @@ fn times(archive: &Archive, series: usize, range: Range<u64>) -> Vec<u64> {
             assert_eq!(content, record(time_s));
             times.push(time_s);
         });
-    assert_eq!(errors, []);
+    (times, unreadable)
+}
+
+/// The times of the records in an intact series.
+fn times(archive: &Archive, series: usize, range: Range<u64>) -> Vec<u64> {
+    let (times, unreadable) = read(archive, series, range);
+    assert_eq!(unreadable, []);
     times
 }
 
@@ -217,36 +223,90 @@ fn expired_records_are_deleted() {
     assert!(times(&archive, 0, 0..30_000).contains(&20_000));
 }
 
+/// The size of a header with a time from 1 to 127.
+const HEAD_BYTES: usize = 12;
+/// The size of the frame of a [`record`].
+const FRAME_BYTES: usize = 218;
+
+/// Stores three segments with 9 records each, and changes the second or the third. The records
+/// with these indexes in the segment must be reported as lost, and all others must be read.
+fn check_damage(lost: Range<u64>, change: fn(&mut Vec<u8>)) {
+    for index in [1_u8, 2] {
+        let dir = tempfile::tempdir().unwrap();
+        let append = |archive: &mut Archive, time_s: u64| {
+            let time = Timestamp::from_secs(time_s);
+            archive.append(0, time, &record(time_s)).unwrap();
+        };
+        let mut archive = open(dir.path());
+        for time_s in 0..27 {
+            append(&mut archive, time_s);
+        }
+
+        let path = segments(&dir.path().join("minutes")).remove(index.into());
+        let mut bytes = fs::read(&path).unwrap();
+        assert_eq!(bytes.len(), HEAD_BYTES + 9 * FRAME_BYTES);
+        change(&mut bytes);
+        fs::write(&path, &bytes).unwrap();
+
+        let first_s = 9 * u64::from(index);
+        let lost_s = first_s + lost.start..first_s + lost.end;
+        for next_s in 27..30 {
+            let mut archive = open(dir.path());
+            for time_s in 0..next_s {
+                let (found, unreadable) = read(&archive, 0, time_s..time_s + 1);
+                let is_reported = unreadable.iter().any(|part| part.times_s.contains(&time_s));
+                if lost_s.contains(&time_s) {
+                    assert!(found.is_empty() && is_reported, "{time_s}: {unreadable:?}");
+                } else {
+                    assert_eq!(found, [time_s]);
+                }
+            }
+            assert_eq!(read(&archive, 0, 0..30).1.len(), 1);
+            append(&mut archive, next_s);
+        }
+        assert_eq!(fs::read(&path).unwrap(), bytes);
+    }
+}
+
 #[test]
-fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
+fn a_damaged_header_loses_no_record() {
+    check_damage(0..0, |bytes| bytes[HEAD_BYTES - 1] ^= 1);
+    check_damage(0..0, |bytes| bytes[0] ^= 1);
+}
+
+#[test]
+fn a_segment_without_its_beginning_reports_its_lost_records() {
+    check_damage(0..3, |bytes| bytes[..512].fill(0));
+    check_damage(0..9, Vec::clear);
+}
+
+#[test]
+fn a_damaged_record_or_length_loses_only_that_record() {
+    check_damage(4..5, |bytes| bytes[HEAD_BYTES + 4 * FRAME_BYTES + 99] ^= 1);
+    check_damage(4..5, |bytes| bytes[HEAD_BYTES + 4 * FRAME_BYTES + 2] ^= 1);
+}
+
+#[test]
+fn a_damaged_last_record_is_reported() {
+    const LAST: usize = HEAD_BYTES + 8 * FRAME_BYTES;
+    check_damage(8..9, |bytes| bytes[LAST + 99] ^= 1);
+    check_damage(8..9, |bytes| bytes[LAST..].fill(0));
+    check_damage(8..9, |bytes| bytes.truncate(LAST + 99));
+}
+
+#[test]
+fn a_record_that_is_being_written_is_no_damage() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    for time_s in 0..30 {
-        archive
-            .append(0, Timestamp::from_secs(time_s), &record(time_s))
-            .unwrap();
-    }
+    archive
+        .append(0, Timestamp::from_secs(1), &record(1))
+        .unwrap();
+    let selection = archive.select(0, Timestamp::range_from_secs(0..9)).unwrap();
 
-    let damaged = segments(&dir.path().join("minutes")).remove(1);
-    let mut bytes = fs::read(&damaged).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&damaged, bytes).unwrap();
-
-    let mut found = Vec::new();
-    let errors = open(dir.path())
-        .select(0, Timestamp::range_from_secs(0..30))
-        .unwrap()
-        .read(|time, _| found.push(time.as_secs()));
-    assert!(
-        errors.len() == 1
-            && matches!(&errors[0].error, Error::Damaged { file, .. } if *file == damaged),
-        "{errors:?}"
-    );
-    assert!(
-        (22..30).contains(&found.len()) && found.starts_with(&[0]) && found.ends_with(&[29]),
-        "{found:?}"
-    );
+    let path = segments(&dir.path().join("minutes")).remove(0);
+    let bytes = [fs::read(&path).unwrap(), vec![7; 20]].concat();
+    fs::write(&path, bytes).unwrap();
+    assert_eq!(selection.read(|_, _| {}), []);
 }
 
 proptest! {
@@ -271,7 +331,7 @@ proptest! {
                     .unwrap();
                 stored.push(time_s);
             }
-            prop_assert_eq!(times(&archive, 0, 0..u64::MAX), stored.clone());
+            prop_assert_eq!(read(&archive, 0, 0..u64::MAX).0, stored.clone());
             let newest = segments(&dir.path().join("minutes")).pop();
             if let Some(newest) = newest.filter(|_| records > 0) {
                 let bytes = [fs::read(&newest).unwrap(), garbage].concat();
