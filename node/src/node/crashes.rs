@@ -218,8 +218,8 @@ pub(crate) fn restore(data: &DataDir, crashes: &[Crash]) {
     save(data, &known);
 }
 
-/// Copies the crashes that a stopped member knows of to a restored data directory. Like its
-/// requests, its own crashes count for the new node. Blocks on file I/O.
+/// Copies the crashes that a stopped member knows of to a restored data directory. Its own
+/// crashes count for the new node. Blocks on file I/O.
 pub(crate) fn restore_from_member(member: &DataDir, data: &DataDir) {
     save(data, &load(member));
 }

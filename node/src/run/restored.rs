@@ -31,6 +31,7 @@ use super::{Runner, member::listed_address, rejoin};
 use crate::{
     cluster::{handle::ClusterHandle, join},
     identity::{self, Error},
+    traffic::LostMember,
 };
 
 /// The file with the [`Move`], until the node has joined.
@@ -135,6 +136,16 @@ impl Runner {
                 revoked.join(", ")
             );
             return Err(Error::refused(Code::Conflict, reason));
+        }
+
+        // An unmarked copy of a lost member would hide the gap that the restore has recorded.
+        let old_cluster = cluster.consensus.cluster().borrow().clone();
+        for (id, member) in &old_cluster.nodes {
+            if *id != current.node_id && !old_cluster.is_stopped(*id) {
+                LostMember::new(*id, member)
+                    .record(&self.node.traffic)
+                    .await;
+            }
         }
 
         let pending = Move {

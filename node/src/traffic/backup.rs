@@ -41,7 +41,7 @@ use traffic::{Parts, Summary};
 use super::{
     COPIES_FOLDER, FOLDER, Traffic,
     copies::{Copies, Day},
-    former::record_gap,
+    former::{copy_own_days, record_gap},
     restores::{self, NO_NODE},
     sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
 };
@@ -399,30 +399,52 @@ fn read_u64(input: &mut impl Read) -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Copies all statistics from the data directory of a stopped member to the data directory `data`.
-/// The member's own requests then count for the new node. The other `members` get a gap, unless
-/// they have shut down gracefully: the copies lack their newest requests.
+/// Stores the days that a stopped member has as copies in the data directory `data`. Its own days
+/// keep its old id, under which other nodes have copies of them. The other `members` get a gap,
+/// unless they have shut down gracefully: the copies lack their newest requests.
 ///
 /// # Errors
-/// The error of the operating system.
+/// Fails if some statistics can't be restored. Then all members get a gap.
 pub(crate) fn restore_from_member(
     member_data: &DataDir,
     data: &Path,
     members: &BTreeMap<NodeId, ClusterMember>,
-) -> io::Result<()> {
-    copy_folder(&member_data.path().join(FOLDER), &data.join(FOLDER))?;
+) -> anyhow::Result<()> {
+    let identity = NodeIdentity::load(member_data).ok().flatten();
+    let own_id = identity.map(|identity| identity.node_id);
+    restore_folder(&member_data.path().join(FOLDER), own_id, data, members)
+}
 
-    let own_id = NodeIdentity::load(member_data)
-        .ok()
-        .flatten()
-        .map(|identity| identity.node_id);
+/// Restores the statistics that the member `own_id` has in the folder `from`.
+fn restore_folder(
+    from: &Path,
+    own_id: Option<NodeId>,
+    data: &Path,
+    members: &BTreeMap<NodeId, ClusterMember>,
+) -> anyhow::Result<()> {
+    // Adding up the days writes files, and the source must not change.
+    let scratch = tempfile::tempdir_in(data)?;
+    let copied = copy_folder(from, scratch.path());
+    let converted = own_id
+        .context("the id of the member can't be read")
+        .and_then(|id| {
+            let name = members.get(&id).map_or("", |node| node.name.as_str());
+            copy_own_days(scratch.path(), id, name)
+        });
+    copy_folder(
+        &scratch.path().join(COPIES_FOLDER),
+        &data.join(FOLDER).join(COPIES_FOLDER),
+    )?;
+
+    let has_failed = copied.is_err() || converted.is_err();
     let copies = open_copies(data);
     for (id, node) in members {
-        if Some(*id) != own_id && node.presence != Presence::Stopped {
+        if has_failed || (Some(*id) != own_id && node.presence != Presence::Stopped) {
             record_gap(&copies, *id, node, 0..Timestamp::now().as_secs())?;
         }
     }
-    Ok(())
+    copied?;
+    converted
 }
 
 /// Copies a directory recursively and durably. Does nothing if `from` does not exist.
@@ -451,7 +473,10 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use std::io::Seek;
 
+    use traffic::{Counts, Record};
+
     use super::*;
+    use crate::traffic::store::DAY_S;
 
     #[test]
     fn summaries_are_read_back_and_damage_is_found() {
@@ -513,11 +538,32 @@ mod tests {
         ]);
         let old = tempfile::tempdir().unwrap();
         let new = tempfile::tempdir().unwrap();
-        restore_from_member(&DataDir::plain(old.path()), new.path(), &members).unwrap();
+        restore_folder(old.path(), Some(NodeId(1)), new.path(), &members).unwrap();
 
         let days = open_copies(new.path()).days();
         let nodes: BTreeSet<NodeId> = days.iter().map(|day| day.node).collect();
         assert_eq!(nodes, BTreeSet::from([NodeId(3)]));
+    }
+
+    #[test]
+    fn the_requests_of_a_restored_member_count_only_under_its_old_id() {
+        let day = Day {
+            number: Timestamp::now().as_secs() / DAY_S - 1,
+            node: NodeId(2),
+            requests: 1,
+        };
+        let mut counts = Counts::default();
+        counts.count(&Record::default());
+        let minute = Timestamp::range_from_secs(day.number * DAY_S..day.number * DAY_S + 60);
+        let old = tempfile::tempdir().unwrap();
+        let summary = counts.summary(minute, Parts::ALL);
+        Traffic::for_tests(old.path()).store.add_minute(&summary);
+
+        let new = tempfile::tempdir().unwrap();
+        restore_folder(old.path(), Some(day.node), new.path(), &BTreeMap::new()).unwrap();
+        let restored = Traffic::for_tests(&new.path().join(FOLDER));
+        assert_eq!(restored.copies.days(), [day]);
+        assert_eq!(restored.own_days(NodeId(9)), []);
     }
 
     #[test]

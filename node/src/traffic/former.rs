@@ -1,7 +1,8 @@
 //! Prepares the daily traffic summaries of a node that is no longer a member. They are stored as
 //! *copies*, like the summaries of other members (docs/design/statistics.md#copies-of-days).
 //!
-//! A removed node that joins again turns its own days into copies under its old id.
+//! A node that gets a new id, because it joins again or is restored, turns its own days into copies
+//! under its old id. So each request has only one id, and counts once.
 
 use std::{io, ops::Range, path::Path};
 

@@ -452,7 +452,7 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
         .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null);
     assert_eq!(
         bill["former"].as_array().map(Vec::len),
-        Some(3),
+        Some(4),
         "former members keep their names"
     );
     assert_eq!(

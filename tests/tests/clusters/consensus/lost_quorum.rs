@@ -169,11 +169,20 @@ fn a_moved_node_brings_the_quota_usage_that_the_restored_node_had_missed() {
         assert_eq!(response.status, 200);
     }
     until_true("the usage is committed", || stored(&cluster, 2) == 7);
+    let lost_id = cluster.admin(1).id();
     cluster.nodes[1].kill();
 
     restore(&mut cluster, 0);
     assert_eq!(stored(&cluster, 0), 0);
     move_node(&mut cluster, 2, 0);
+    let bill = cluster
+        .admin(2)
+        .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null);
+    let left = bill["left"].as_array();
+    assert!(
+        left.is_some_and(|ids| ids.contains(&json!(lost_id))),
+        "the moved node names the gap of the lost one: {bill}"
+    );
     until_true("the restored cluster has the usage", || {
         stored(&cluster, 0) == 7
     });
