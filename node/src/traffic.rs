@@ -36,7 +36,7 @@ use model::Config;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
-use traffic::{Batch, Counts, History, Parts, Summary};
+use traffic::{Batch, Counts, History, Parts, Selection, Summary};
 
 use self::{
     copies::Copies,
@@ -283,7 +283,7 @@ impl Traffic {
         ] {
             let mut summaries = Vec::new();
             let times_s = now_s.saturating_sub(length_s)..now_s;
-            self.read(summary_max_s, &times_s, parts, &mut |summary| {
+            self.read(summary_max_s, &times_s, parts.into(), &mut |summary| {
                 summaries.push(summary.clone())
             });
             self.history()
@@ -343,7 +343,7 @@ impl Traffic {
     fn sum(&self, times_s: &Range<u64>, parts: Parts) -> (Counts, Option<u64>) {
         let mut counts = Counts::default();
         let mut first_s = None;
-        self.read(DAY_S, times_s, parts, &mut |summary| {
+        self.read(DAY_S, times_s, parts.into(), &mut |summary| {
             first_s = Some(first_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
             counts.add(summary);
         });
@@ -356,7 +356,7 @@ impl Traffic {
         &self,
         length_max_s: u64,
         times_s: &Range<u64>,
-        parts: Parts,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(&Summary),
     ) {
         let steps = self.steps.read();
@@ -365,18 +365,19 @@ impl Traffic {
             .is_some_and(|first_s| first_s <= times_s.start);
         let needs_disk = !is_in_memory && length_max_s >= MINUTE_S;
         if needs_disk {
-            self.store.read(length_max_s, times_s.clone(), parts, each);
+            self.store
+                .read(length_max_s, times_s.clone(), selection, each);
         }
         // Steps that are also on the disk must not count twice.
         let with_stored = !needs_disk;
-        steps.read(times_s, with_stored, parts, each);
+        steps.read(times_s, with_stored, selection, each);
 
         let current = self.current.lock();
         let to_s = Timestamp::now().as_secs().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
             let present = current
                 .counts
-                .summary(Timestamp::range_from_secs(current.from_s..to_s), parts);
+                .summary_of(Timestamp::range_from_secs(current.from_s..to_s), selection);
             drop(current);
             each(&present);
         }
@@ -411,7 +412,9 @@ pub(crate) fn start(
 
 #[cfg(test)]
 mod tests {
-    use traffic::Record;
+    use std::collections::BTreeSet;
+
+    use traffic::{By, Query, Record, Sum};
 
     use super::*;
 
@@ -439,6 +442,41 @@ mod tests {
             [(20_000, 4)],
             "only one step has the wrong time"
         );
+    }
+
+    #[test]
+    fn one_of_many_consumers_is_read_alone_from_the_disk_and_from_memory() {
+        const FIRST_S: u64 = 20_000 * DAY_S;
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        traffic.current.lock().from_s = FIRST_S;
+
+        // A stored minute, a step that has ended, and the current step.
+        for end_s in [Some(60), Some(70), None] {
+            let mut counts = Counts::default();
+            for number in 0..3_000 {
+                let consumer = counts.consumer_id(&format!("c{number}"));
+                counts.count(&Record {
+                    consumer,
+                    ..Record::default()
+                });
+            }
+            traffic.current.lock().counts = counts;
+            if let Some(end_s) = end_s {
+                traffic.end_step(FIRST_S + end_s, false);
+            }
+        }
+
+        let query = Query::new(By::Consumer);
+        let range = SummaryRange::new(FIRST_S - 60..FIRST_S + 80, query.parts())
+            .for_consumers(Some(BTreeSet::from(["c7".to_owned()])));
+        let mut rows = Vec::new();
+        traffic.read(DAY_S, &range.times_s, range.selection(), &mut |summary| {
+            let mut sum = Sum::default();
+            sum.add("one", summary);
+            rows.push(query.answer(&sum, |_| None).unwrap().rows.len());
+        });
+        assert_eq!(rows, [1, 1, 1]);
     }
 
     #[test]

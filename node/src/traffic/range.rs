@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeSet, ops::Range};
 use base::clock::Timestamp;
 use model::Visibility;
 use serde::{Deserialize, Serialize};
-use traffic::{BillQuery, Counts, Parts, Summary};
+use traffic::{BillQuery, Counts, Parts, Selection, Summary};
 
 use crate::cluster::handle::ClusterHandle;
 
@@ -96,6 +96,14 @@ impl SummaryRange {
             Parts::BILL
         } else {
             parts_to_read(self.parts, &self.visibility)
+        }
+    }
+
+    /// Returns the parts and consumers of stored summaries that [`Self::add`] needs.
+    pub(super) fn selection(&self) -> Selection<'_> {
+        Selection {
+            parts: self.stored_parts(),
+            consumers: self.consumers.as_ref(),
         }
     }
 

@@ -16,7 +16,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use model::{Kind, NodeId, Visibility};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use traffic::{By, Counts, Parts, Query, Summary};
+use traffic::{By, Counts, Parts, Query, Selection, Summary};
 
 use super::{
     DAY_S, MINUTE_S, STEP_S, Traffic,
@@ -163,6 +163,12 @@ impl Steps {
         has_step_limit && range_s / self.length_s > STEPS_MAX
     }
 
+    /// Returns the only consumers whose rows are needed, if the filter has one.
+    fn consumers(&self) -> Option<BTreeSet<String>> {
+        let consumer = self.filter.as_ref()?.consumer.clone()?;
+        Some(BTreeSet::from([consumer]))
+    }
+
     /// Returns the summary of each step with requests. `read` provides summaries with the given
     /// parts.
     fn add_up(&self, read: impl FnOnce(Parts, &mut dyn FnMut(&Summary))) -> Vec<Summary> {
@@ -223,8 +229,12 @@ impl Traffic {
             answer.sums.push(self.summarize(range).map(encode));
         }
         if let Some(steps) = &query.steps {
-            let summaries =
-                steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each));
+            let consumers = steps.consumers();
+            let summaries = steps.add_up(|parts, each| {
+                let consumers = consumers.as_ref();
+                let selection = Selection { parts, consumers };
+                self.read(steps.length_s, &steps.times_s, selection, each);
+            });
             answer.steps = summaries.into_iter().map(encode).collect();
         }
         answer
@@ -234,7 +244,7 @@ impl Traffic {
     fn summarize(&self, range: &SummaryRange) -> Option<Summary> {
         let mut counts = Counts::default();
         let mut first_s = None::<u64>;
-        self.read(DAY_S, &range.times_s, range.stored_parts(), &mut |stored| {
+        self.read(DAY_S, &range.times_s, range.selection(), &mut |stored| {
             counts.bill.is_incomplete |= stored.has_incomplete_bill();
             if stored.from_s < range.visible_from_s {
                 return;

@@ -4,7 +4,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use base::clock::Timestamp;
-use traffic::{Counts, Parts, Summary};
+use traffic::{Counts, Parts, Selection, Summary};
 
 /// The length of a step.
 pub(crate) const STEP_S: u64 = 10;
@@ -24,8 +24,8 @@ struct Step {
 }
 
 impl Step {
-    fn summary(&self, parts: Parts) -> Option<Summary> {
-        Summary::decode(&self.encoded, parts)
+    fn summary(&self, selection: Selection<'_>) -> Option<Summary> {
+        Summary::decode(&self.encoded, selection)
             .inspect_err(|error| tracing::warn!(%error, "some traffic statistics can't be read"))
             .ok()
     }
@@ -38,7 +38,7 @@ impl RecentSteps {
         }
         self.0.push_back(Step {
             times_s: step.from_s..step.to_s,
-            encoded: step.encode(),
+            encoded: step.encode_with_pages(),
             is_stored: false,
         });
     }
@@ -54,7 +54,7 @@ impl RecentSteps {
         let mut times_s = None::<Range<u64>>;
         for step in self.0.iter_mut().filter(|step| !step.is_stored) {
             step.is_stored = true;
-            if let Some(summary) = step.summary(Parts::ALL) {
+            if let Some(summary) = step.summary(Parts::ALL.into()) {
                 counts.add(&summary);
             }
             let from_s = times_s.map_or(step.times_s.start, |times_s| times_s.start);
@@ -72,7 +72,7 @@ impl RecentSteps {
         &self,
         times_s: &Range<u64>,
         with_stored: bool,
-        parts: Parts,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(&Summary),
     ) {
         for step in &self.0 {
@@ -80,7 +80,7 @@ impl RecentSteps {
                 continue;
             }
             let overlaps = step.times_s.start < times_s.end && times_s.start < step.times_s.end;
-            if overlaps && let Some(summary) = step.summary(parts) {
+            if overlaps && let Some(summary) = step.summary(selection) {
                 each(&summary);
             }
         }

@@ -15,7 +15,7 @@ use std::{
 use base::clock::Timestamp;
 use journal::{Archive, Series, SystemFiles};
 use parking_lot::{Mutex, MutexGuard};
-use traffic::{Counts, Parts, Summary};
+use traffic::{Counts, Parts, Selection, Summary};
 
 pub(crate) const MINUTE_S: u64 = 60;
 pub(crate) const HOUR_S: u64 = 60 * MINUTE_S;
@@ -175,9 +175,9 @@ impl Store {
 
     fn read_days(&self) -> Vec<(u64, u64)> {
         let mut days = BTreeMap::new();
-        let parts = Parts::default();
+        let selection = Selection::from(Parts::default());
         for series in [DAYS, BILLS] {
-            self.read_series(series, 0..u64::MAX, parts, &mut |time_s, summary| {
+            self.read_series(series, 0..u64::MAX, selection, &mut |time_s, summary| {
                 days.insert(time_s / DAY_S, summary.requests());
             });
         }
@@ -206,7 +206,7 @@ impl Store {
             return;
         };
         let time = Timestamp::from_secs(time_s);
-        if let Err(error) = archive.append(index, time, &summary.encode()) {
+        if let Err(error) = archive.append(index, time, &summary.encode_with_pages()) {
             tracing::warn!(
                 %error,
                 series = SERIES[series].name,
@@ -249,7 +249,7 @@ impl Store {
         let mut counts = Counts::default();
         let mut from_s = None::<u64>;
         let previous = (0..series).rev();
-        self.cover(previous, times_s.clone(), parts, &mut |summary| {
+        self.cover(previous, times_s.clone(), parts.into(), &mut |summary| {
             from_s = Some(from_s.unwrap_or(u64::MAX).min(summary.from_s));
             counts.add(summary);
         });
@@ -299,11 +299,11 @@ impl Store {
         &self,
         series: usize,
         times_s: Range<u64>,
-        parts: Parts,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(u64, &Summary),
     ) -> Vec<Range<u64>> {
         let mut lost = Vec::new();
-        let mut decode = |time_s: u64, record: &[u8]| match Summary::decode(record, parts) {
+        let mut decode = |time_s: u64, record: &[u8]| match Summary::decode(record, selection) {
             Ok(summary) => each(time_s, &summary),
             Err(error) => {
                 warn_unreadable(&error);
@@ -329,13 +329,15 @@ impl Store {
 
     /// Calls `each` with non-overlapping summaries that cover `times_s`, preferring the longest
     /// ones up to `length_max_s`. The first minute is included in full.
-    pub(super) fn read(
+    pub(super) fn read<'a>(
         &self,
         length_max_s: u64,
         times_s: Range<u64>,
-        parts: Parts,
+        selection: impl Into<Selection<'a>>,
         each: &mut dyn FnMut(&Summary),
     ) {
+        let selection: Selection<'_> = selection.into();
+        let parts = selection.parts;
         // Daily summaries have no samples.
         let length_max_s = if parts.sampled {
             length_max_s.min(HOUR_S)
@@ -350,7 +352,7 @@ impl Store {
         let series = [DAYS, BILLS, HOURS, MINUTES].into_iter().filter(|series| {
             LENGTHS_S[*series] <= length_max_s && (*series != BILLS || parts.bill)
         });
-        self.cover(series, full_range, parts, each);
+        self.cover(series, full_range, selection, each);
     }
 
     /// Covers `times_s` with the summaries of these series, each filling the gaps of those before.
@@ -359,18 +361,18 @@ impl Store {
         &self,
         all_series: impl Iterator<Item = usize>,
         times_s: Range<u64>,
-        parts: Parts,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(&Summary),
     ) {
         let mut gaps = vec![times_s];
         let mut lost = Vec::new();
         for series in all_series {
             for gap in std::mem::take(&mut gaps) {
-                gaps.extend(self.fill_gap(series, gap, parts, each, &mut lost));
+                gaps.extend(self.fill_gap(series, gap, selection, each, &mut lost));
             }
         }
 
-        if parts.bill {
+        if selection.parts.bill {
             for gap in &gaps {
                 if let Some(uncovered) = lost.iter().find_map(|lost| overlap(lost, gap)) {
                     each(&summarize_loss(uncovered));
@@ -385,7 +387,7 @@ impl Store {
         &self,
         series: usize,
         gap: Range<u64>,
-        parts: Parts,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(&Summary),
         lost: &mut Vec<Range<u64>>,
     ) -> Vec<Range<u64>> {
@@ -406,7 +408,7 @@ impl Store {
         if first_s < end_s {
             let mut seen_s = BTreeSet::new();
             let unreadable =
-                self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
+                self.read_series(series, first_s..end_s, selection, &mut |time_s, summary| {
                     // A period is closed again if its summary can't be read at that time.
                     if series != MINUTES && !seen_s.insert(time_s) {
                         return;
@@ -504,7 +506,7 @@ mod tests {
             Parts::ALL,
             &mut |summary| hours.add(summary),
         );
-        store.read_series(DAYS, 0..u64::MAX, Parts::ALL, &mut |_, summary| {
+        store.read_series(DAYS, 0..u64::MAX, Parts::ALL.into(), &mut |_, summary| {
             days.add(summary)
         });
         assert_eq!(
