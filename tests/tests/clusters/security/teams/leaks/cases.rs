@@ -167,8 +167,9 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             all.push(at("by=group,route").expecting(200));
         }
         ("GET", "/v1/health/targets") => all = filters(path, &["upstream", "target"]),
-        ("GET", "/v1/limits") => all = filters(path, &["policy", "consumer"]),
-        ("GET", "/v1/usage") => all = filters(path, &["policy", "consumer", "consumers"]),
+        ("GET", "/v1/limits" | "/v1/usage") => {
+            all = filters(path, &["policy", "consumer", "consumers"]);
+        }
         ("GET", "/v1/policy-stats" | "/v1/waf/exceptions") => {
             all = filters(path, &["policy"]);
             all.push(at("policy=pay.shield").expecting(200));
