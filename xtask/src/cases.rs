@@ -97,10 +97,11 @@ impl Case {
         }
     }
 
-    /// Returns the tools of the parts that a smoke run skips.
+    /// Returns the tools that a smoke run does without.
     fn full_run_tools(&self) -> &'static [Tool] {
         match self.name.as_str() {
             "attacks" if self.kind == Kind::Check => &[Tool::Rclone],
+            "loads" => &[Tool::NginxCurrent],
             "programs" => &[
                 Tool::Java,
                 Tool::ProgramLibraries,

@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use xshell::{Shell, cmd};
 
 /// The version of Kubernetes in the tests.
@@ -79,8 +79,10 @@ pub(crate) enum Tool {
     Machete,
     Mutants,
     Nextest,
-    /// With the Lua module and cjson.
+    /// With the modules for Lua and streams, and cjson.
     Nginx,
+    /// A current release without Lua, in `$PHALANX_TOOLS/conda/nginx`.
+    NginxCurrent,
     /// The Redis client for the Lua module of `Nginx`.
     NginxRedis,
     Openssl,
@@ -135,6 +137,11 @@ enum Source {
         package: &'static str,
         version: &'static str,
         programs: &'static [&'static str],
+    },
+    /// Like `Conda`, but its programs stay out of `PATH`, which has others of the same names.
+    CondaOnly {
+        package: &'static str,
+        version: &'static str,
     },
     /// A file with Python packages, their directory, and the paths of programs in that directory.
     Pip {
@@ -219,11 +226,16 @@ impl Tool {
                     "nginx",
                     "libnginx-mod-http-lua",
                     "libnginx-mod-http-ndk",
+                    "libnginx-mod-stream",
                     "lua-cjson",
                     "lua-resty-core",
                 ],
                 &["usr/sbin/nginx"],
             ),
+            Self::NginxCurrent => Source::CondaOnly {
+                package: "nginx",
+                version: "1.31",
+            },
             // The package is one Lua file, but it depends on all modules of nginx.
             Self::NginxRedis => Source::DebianData("lua-nginx-redis"),
             Self::Openssl => debian(&["openssl"], &["usr/bin/openssl"]),
@@ -300,13 +312,17 @@ pub(crate) fn install_llvm(sh: &Shell, program: &str) -> Result<PathBuf> {
 /// False if a tool comes from conda-forge, and neither its programs nor micromamba are in `PATH`.
 pub(crate) fn can_install(sh: &Shell, tool: Tool) -> bool {
     let source = tool.source();
-    let is_from_conda = matches!(source, Source::Conda { .. });
+    let is_from_conda = matches!(source, Source::Conda { .. } | Source::CondaOnly { .. });
     !is_from_conda || is_provided(sh, &source) || is_in_path(sh, "micromamba")
 }
 
 /// Returns the directory in which tools are installed.
 fn tools_dir() -> PathBuf {
     crate::target_dir().join("tools")
+}
+
+fn conda_root() -> PathBuf {
+    tools_dir().join("conda")
 }
 
 fn set_environment(sh: &Shell) -> Result<()> {
@@ -336,7 +352,7 @@ fn is_in_path(sh: &Shell, program: &str) -> bool {
     env::split_paths(&path).any(|folder| folder.join(program).is_file())
 }
 
-/// True if the programs in `PATH` make an installation unnecessary.
+/// True if the programs that are already there make an installation unnecessary.
 fn is_provided(sh: &Shell, source: &Source) -> bool {
     match *source {
         Source::Debian { programs, .. } | Source::Conda { programs, .. } => {
@@ -345,6 +361,7 @@ fn is_provided(sh: &Shell, source: &Source) -> bool {
         Source::Cargo { name, version, .. } => {
             installed_version(sh, name) >= parse_version(version)
         }
+        Source::CondaOnly { package, .. } => conda_root().join(package).join("bin").exists(),
         Source::DebianOnly { .. } | Source::DebianData(_) | Source::Pip { .. } => false,
     }
 }
@@ -373,6 +390,7 @@ fn install_one(sh: &Shell, source: &Source) -> Result<()> {
             version,
             programs,
         } => conda_install(sh, package, version, programs),
+        Source::CondaOnly { package, version } => conda_install(sh, package, version, &[]),
         Source::DebianData(package) => debian::unpack_data(sh, package),
         Source::Pip {
             requirements,
@@ -433,11 +451,12 @@ fn announce(what: &str, source: &str) {
 
 fn conda_install(sh: &Shell, package: &str, version: &str, programs: &[&str]) -> Result<()> {
     if !is_in_path(sh, "micromamba") {
+        ensure!(!programs.is_empty(), "install micromamba");
         bail!("install micromamba, or put {} in PATH", programs.join(", "));
     }
     announce(&format!("{package} {version}"), "conda-forge");
 
-    let root = tools_dir().join("conda");
+    let root = conda_root();
     let prefix = root.join(package);
     let options = [
         "--quiet",

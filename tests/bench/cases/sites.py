@@ -1,7 +1,6 @@
-"""Sites: CPU time against nginx, releases, and what many stored files cost a node."""
+"""Sites: releases, and what many stored files cost a node."""
 import argparse
 import contextlib
-import gzip
 import random
 import socket
 import statistics
@@ -10,13 +9,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import ROOT, sizes
-from harness.client import Client, encode_request
-from harness.load import Comparison, Wrk, add_comparison_options
-from harness.nodes import ONE_WORKER, WAIT, Node, find_leader, route, start_cluster, start_node, time_until_refused
-from harness.processes import check, enter, free_port, repeating, run, temporary_path, until
+from harness import sizes
+from harness.nodes import WAIT, Node, find_leader, route, start_cluster, start_node, time_until_refused
+from harness.processes import check, enter, repeating, run, temporary_path, until
 from harness.report import print_heading, print_row, show, summarize, time_ms
-from harness.sites import publish, start_file_server, write_folder
+from harness.sites import publish, write_folder
 from harness.sizes import add_size, size
 
 MIB = 1 << 20
@@ -28,17 +25,10 @@ BALLAST_BYTES = 24_000
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    add_comparison_options(parser)
     add_size(parser, "--files", 3_000, 20, "files of the site that gets a release")
     add_size(parser, "--upload-mib", 200, 1, "size of the upload during which keys are revoked")
     add_size(parser, "--stored-mib", 500, 1, "size of the files that a node stores")
     add_size(parser, "--changes", 500, 3, "unrelated changes")
-
-
-def read_scripts(length: int) -> bytes:
-    """Returns real source code, which compresses as the scripts of an app do."""
-    text = b"".join(path.read_bytes() for path in sorted((ROOT / "node/console").rglob("*.js")))
-    return (text + b"".join(path.read_bytes() for path in sorted((ROOT / "model/src").glob("*.rs"))))[:length]
 
 
 def write_noise(mib: int) -> Path:
@@ -47,35 +37,6 @@ def write_noise(mib: int) -> Path:
     for number in range(4 * mib):
         (folder / f"{number}.bin").write_bytes(random.randbytes(MIB // 4))
     return folder
-
-
-def cpu(options: argparse.Namespace) -> None:
-    files = {"small.js": read_scripts(4 << 10), "large.js": read_scripts(300 << 10)}
-    tls_port, nginx_port = free_port(), free_port()
-    node = start_node(*ONE_WORKER, "--proxy-tls", f"127.0.0.1:{tls_port}")
-    chain, key = node.set_certificate()
-    publish(node, write_folder(files))
-    folder = write_folder(files | {"large.js.gz": gzip.compress(files["large.js"])})
-    nginx = start_file_server(nginx_port, f"""
-        sendfile on; open_file_cache max=1000; gzip_static on; keepalive_requests 1000000000;
-        server {{ listen 127.0.0.1:{nginx_port} ssl; root {folder};
-          ssl_protocols TLSv1.3; ssl_certificate {chain}; ssl_certificate_key {key}; }}""")
-
-    table = Comparison(options, "nginx", "Phalanx")
-    for name, path, encodings in (("4 KiB over TLS (bar: 0.6)", "/small.js", "identity"),
-                                  ("300 KiB with gzip (bar: 0.8)", "/large.js", "gzip"),
-                                  ("300 KiB for a browser (bar: 0.8)", "/large.js", "gzip, deflate, br, zstd")):
-        headers = {"accept-encoding": encodings}
-        if encodings != "identity":
-            wait_for_compression(Client(tls_port, "localhost"), path, headers)
-        loads = [Wrk(server, [encode_request(path, headers)], f"https://127.0.0.1:{port}/", connections=16)
-                 for server, port in ((nginx, nginx_port), (node, tls_port))]
-        table.add(name, *loads)
-    print()
-
-
-def wait_for_compression(client: Client, path: str, headers: dict[str, str]) -> None:
-    until(lambda: client.send_request(path, headers).getheader("content-encoding"))
 
 
 class CountingRelay:
@@ -241,4 +202,4 @@ def changes(options: argparse.Namespace) -> None:
         print_row(name, f"{without:,.0f}", f"{with_files:,.0f}", f"{with_files / without:.2f}")
 
 
-PARTS = [cpu, release, revocations, memory, changes]
+PARTS = [release, revocations, memory, changes]

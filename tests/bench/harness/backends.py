@@ -33,13 +33,13 @@ def start_proxy(origin, *options, **keywords):
     return node
 
 
-def run_nginx(config):
+def run_nginx(config, program=NGINX_COMMAND[0]):
     """Starts nginx with a whole config, in a folder of its own."""
     folder = temporary_path("nginx")
     folder.mkdir()
     # As root, nginx would give its folders to a user that can't exist in a user namespace.
     user = "user root;" if os.geteuid() == 0 else ""
-    return Process(*NGINX_COMMAND, "-p", folder, "-c", temporary_file("nginx.conf", user + config))
+    return Process(program, *NGINX_COMMAND[1:], "-p", folder, "-c", temporary_file("nginx.conf", user + config))
 
 
 def start_nginx(server, http="", origin=None, listen=""):

@@ -3,11 +3,13 @@
 In a smoke run, a load ends after a few responses, whatever its duration.
 """
 import contextlib
+import math
 import random
 import re
 import signal
 import statistics
 import subprocess
+import threading
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -50,6 +52,9 @@ class Load:
         self.process = Process(*self.command(seconds), stdout=subprocess.PIPE)
         return self
 
+    def settle(self):
+        """Waits for the end of a beginning that is not measured, if the load has one."""
+
     def wait(self):
         output = self.process.popen.communicate()[0]
         check(self.process.popen.returncode == 0, f"{self.process.command} has failed: {output}")
@@ -58,7 +63,11 @@ class Load:
         return Result(requests, failed, (self.server.cpu_us() - self.cpu_before_us) / requests, *latency)
 
     def run(self, seconds):
-        return self.start(seconds).wait()
+        return run_together([self], seconds)[0]
+
+
+def handles_sigint(status):
+    return int(status["SigCgt"], 16) >> (signal.SIGINT - 1) & 1
 
 
 class Wrk(Load):
@@ -75,8 +84,21 @@ class Wrk(Load):
                           idle_s * 1000, self.connections)
 
     def command(self, seconds):
-        return ["wrk", "-t1", f"-c{self.connections}", f"-d{size(seconds, SMOKE_TIMEOUT_S)}s", "--timeout=60s",
-                "-s", Path(__file__).with_name("load.lua"), self.url, "--", *self.arguments, random.getrandbits(31)]
+        return ["wrk", "-t1", f"-c{self.connections}", f"-d{size(math.ceil(seconds), SMOKE_TIMEOUT_S)}s",
+                "--timeout=60s", "-s", Path(__file__).with_name("load.lua"), self.url,
+                "--", *self.arguments, random.getrandbits(31)]
+
+    def start(self, seconds):
+        super().start(seconds)
+        # wrk knows only whole seconds.
+        if seconds % 1 and not sizes.is_smoke:
+            threading.Timer(seconds, self._interrupt, [self.process]).start()
+        return self
+
+    @staticmethod
+    def _interrupt(process):
+        until(lambda: process.popen.poll() is not None or handles_sigint(read_status(process.pid)))
+        process.popen.send_signal(signal.SIGINT)
 
     def parse(self, output):
         requests, failed, p99_us, median_us = map(int, re.search(r"^result(.*)", output, re.M)[1].split())
@@ -97,8 +119,7 @@ class Wrk(Load):
     def _wake_if_done(self):
         """After the script has stopped its thread, wrk would sleep for the rest of the duration."""
         status = read_status(self.process.pid)
-        handles_sigint = int(status["SigCgt"], 16) >> (signal.SIGINT - 1) & 1
-        if handles_sigint and status["Threads"] == "1":
+        if handles_sigint(status) and status["Threads"] == "1":
             self.process.popen.send_signal(signal.SIGINT)
         return self.process.popen.poll() is not None
 
@@ -113,16 +134,29 @@ class Wrk(Load):
 
 
 class H2load(Load):
-    """Unlike wrk, h2load speaks HTTP/2, keeps a rate, and can send an exact number of requests."""
+    """Unlike wrk, h2load speaks HTTP/2, keeps a rate, and can send an exact number of requests.
 
-    def __init__(self, server, *options, url=None, connections=64, rate=None):
+    The first `warm_up_ms` are not measured. They leave out the TLS handshakes.
+    """
+
+    def __init__(self, server, *options, url=None, connections=64, rate=None, warm_up_ms=0):
         super().__init__(server, url, connections)
+        self.warm_up_ms = size(warm_up_ms, 0)
         self.options = [*options, *([f"--rps={size(rate, 100) / self.connections}"] if rate else [])]
 
     def command(self, seconds):
         """Without `seconds`, the options must have `-n`."""
-        end = [size(f"-D{seconds}", f"-n{SMOKE_REQUESTS}")] if seconds else []
-        return ["h2load", f"-c{self.connections}", *end, *self.options, self.url]
+        end = [size(f"-D{round(seconds * 1000)}ms", f"-n{SMOKE_REQUESTS}")] if seconds else []
+        warm_up = [f"--warm-up-time={self.warm_up_ms}ms"] if self.warm_up_ms else []
+        return ["h2load", f"-c{self.connections}", *end, *warm_up, *self.options, self.url]
+
+    def settle(self):
+        if not self.warm_up_ms:
+            return
+        for line in self.process.popen.stdout:
+            if line.startswith("Main benchmark duration is started"):
+                break
+        self.cpu_before_us = self.server.cpu_us()
 
     def parse(self, output):
         done, failed = re.search(r"(\d+) done, \d+ succeeded, (\d+) failed", output).groups()
@@ -136,7 +170,20 @@ def requests_for_many_routes(count):
 
 
 def run_together(loads, seconds):
-    return [load.wait() for load in [load.start(seconds) for load in loads]]
+    for load in loads:
+        load.start(seconds)
+    for load in loads:
+        load.settle()
+    return [load.wait() for load in loads]
+
+
+def run_rounds(loads, options):
+    """Runs the loads at the same time, after a warm-up. Returns the results of each round."""
+    if not sizes.is_smoke:
+        run_together(loads, min(1, options.seconds))
+    # The loads take turns in starting first.
+    steps = (-1 if number % 2 else 1 for number in range(options.rounds))
+    return [run_together(loads[::step], options.seconds)[::step] for step in steps]
 
 
 def add_comparison_options(parser, rounds=10, seconds=1):
@@ -163,13 +210,8 @@ class Comparison:
         """Measures two loads, and prints the medians. Fails if a request fails."""
         if not self.is_selected(name):
             return
-        if not sizes.is_smoke:
-            run_together(loads, 1)
         rounds = []
-        for number in range(self.options.rounds):
-            # The loads take turns in starting first.
-            step = -1 if number % 2 else 1
-            results = run_together(loads[::step], self.options.seconds)[::step]
+        for results in run_rounds(loads, self.options):
             check(not any(result.failed for result in results), f"{name}: requests failed: {results}")
             rounds.append([result.cpu_us for result in results])
         ratios = [second / first for first, second in rounds]

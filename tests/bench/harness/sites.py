@@ -2,6 +2,7 @@
 import socket
 from pathlib import Path
 
+from . import ROOT
 from .backends import NGINX_FILES, run_nginx
 from .nodes import Node
 from .processes import Process, temporary_path
@@ -28,3 +29,9 @@ def start_file_server(port: int, http: str) -> Process:
     nginx.port = port
     nginx.wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
     return nginx
+
+
+def read_scripts(length: int) -> bytes:
+    """Returns real source code, which compresses as the scripts of an app do."""
+    text = b"".join(path.read_bytes() for path in sorted((ROOT / "node/console").rglob("*.js")))
+    return (text + b"".join(path.read_bytes() for path in sorted((ROOT / "model/src").glob("*.rs"))))[:length]

@@ -9,6 +9,6 @@ def size(full, smoke):
 
 
 def add_size(parser, name, full, smoke, meaning):
-    """Adds an option for an integer, whose default is smaller in a smoke run."""
-    parser.add_argument(name, type=int, default=size(full, smoke), metavar="N",
+    """Adds an option for a number of the type of `full`, whose default is smaller in a smoke run."""
+    parser.add_argument(name, type=type(full), default=size(full, smoke), metavar="N",
                         help=f"{meaning} (default: {full:,})")
