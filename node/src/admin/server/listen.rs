@@ -22,7 +22,7 @@ use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener},
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
@@ -33,6 +33,9 @@ use crate::os::descriptors::Descriptors;
 
 /// The maximum number of concurrent connections to the local socket. Further ones wait.
 const SOCKET_CONNECTIONS_MAX: usize = 64;
+/// How long such a connection waits before the idle ones are closed. The newest of them has this
+/// time to send its first request.
+const SOCKET_WAIT: Duration = Duration::from_millis(250);
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may wait for the complete head of a request.
@@ -71,28 +74,39 @@ pub(crate) async fn serve_socket(
     stop: CancellationToken,
 ) {
     let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
+    let mut crowded = CancellationToken::new();
     let connections = TaskTracker::new();
-    loop {
-        let acquiring = slots.clone().acquire_owned();
-        let Some(Ok(slot)) = stop.run_until_cancelled(acquiring).await else {
-            break;
-        };
-        let Some(accepted) = stop.run_until_cancelled(listener.accept()).await else {
-            break;
-        };
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let Ok((stream, _)) = accepted else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+        let acquiring = acquire_slot(slots.clone(), &mut crowded);
+        let Some(Some(slot)) = stop.run_until_cancelled(acquiring).await else {
+            break;
+        };
 
         let api = api.clone();
         let stop = stop.clone();
+        let crowded = crowded.clone();
         connections.spawn(contain(Operation::Connection, async move {
-            serve(api, Box::new(stream), Origin::Socket, stop).await;
+            serve(api, Box::new(stream), Origin::Socket, stop, crowded).await;
             drop(slot);
         }));
     }
     finish(connections).await;
+}
+
+/// Waits for a slot of the local socket. If that takes too long, cancels and replaces `crowded`.
+async fn acquire_slot(
+    slots: Arc<Semaphore>,
+    crowded: &mut CancellationToken,
+) -> Option<OwnedSemaphorePermit> {
+    if let Ok(slot) = timeout(SOCKET_WAIT, slots.clone().acquire_owned()).await {
+        return slot.ok();
+    }
+    std::mem::take(crowded).cancel();
+    slots.acquire_owned().await.ok()
 }
 
 /// Serves the TLS listener until `stop` is cancelled.
@@ -132,7 +146,9 @@ pub(crate) async fn serve_tls(
             };
             let serving = async {
                 if let Some(stream) = handshake(&acceptor, stream, from).await {
-                    serve(api, Box::new(stream), origin, stop).await;
+                    // This port makes room by eviction.
+                    let never_crowded = CancellationToken::new();
+                    serve(api, Box::new(stream), origin, stop, never_crowded).await;
                 }
             };
             tokio::select! {
@@ -182,11 +198,13 @@ async fn finish(connections: TaskTracker) {
     connections.wait().await;
 }
 
+/// Serves a connection. Once `crowded` is cancelled, it is closed as soon as it has no request.
 async fn serve(
     api: Arc<dyn Api>,
     stream: Box<dyn Stream>,
     origin: Origin,
     stop: CancellationToken,
+    crowded: CancellationToken,
 ) {
     let service = service_fn(|request| {
         api.clone()
@@ -201,14 +219,22 @@ async fn serve(
         .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
 
-    tokio::select! {
-        ended = &mut connection => {
-            if let Err(error) = ended {
-                tracing::debug!(%error, "an admin connection ended early");
+    let mut is_closing = false;
+    loop {
+        tokio::select! {
+            // A request that has arrived is read before the connection counts as idle.
+            biased;
+            ended = &mut connection => {
+                if let Err(error) = ended {
+                    tracing::debug!(%error, "an admin connection ended early");
+                }
+                return;
             }
-            return;
+            () = stop.cancelled() => break,
+            () = crowded.cancelled(), if !is_closing => {}
         }
-        () = stop.cancelled() => {}
+        connection.as_mut().graceful_shutdown();
+        is_closing = true;
     }
 
     connection.as_mut().graceful_shutdown();
@@ -219,12 +245,16 @@ async fn serve(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, duplex},
+        net::UnixStream,
+    };
 
     use super::*;
     use crate::admin::server::reply;
 
-    /// Answers each request with an empty body, after twice the idle timeout.
+    /// Answers each request with an empty body. Except for `/now`, that takes twice the idle
+    /// timeout.
     struct Slow;
 
     impl Api for Slow {
@@ -239,11 +269,14 @@ mod tests {
 
         fn answer(
             self: Arc<Self>,
-            _: Request<Incoming>,
+            request: Request<Incoming>,
             _: &Origin,
         ) -> BoxFuture<'_, Response<Body>> {
-            Box::pin(async {
-                tokio::time::sleep(IDLE_TIMEOUT * 2).await;
+            let is_slow = request.uri().path() != "/now";
+            Box::pin(async move {
+                if is_slow {
+                    tokio::time::sleep(IDLE_TIMEOUT * 2).await;
+                }
                 Response::new(reply::full_body(Bytes::new()))
             })
         }
@@ -278,6 +311,7 @@ mod tests {
                 Box::new(server),
                 Origin::Socket,
                 CancellationToken::new(),
+                CancellationToken::new(),
             ));
             client.write_all(sent.as_bytes()).await.unwrap();
 
@@ -288,5 +322,54 @@ mod tests {
             );
             assert_eq!(received.matches("200 OK").count(), responses, "{sent:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn idle_connections_to_the_local_socket_make_room() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
+        let listener = UnixListener::bind(&path).unwrap();
+        tokio::spawn(serve_socket(
+            Arc::new(Slow),
+            listener,
+            CancellationToken::new(),
+        ));
+
+        let mut pool = Vec::new();
+        for _ in 0..SOCKET_CONNECTIONS_MAX {
+            pool.push(UnixStream::connect(&path).await.unwrap());
+        }
+        let mut client = UnixStream::connect(&path).await.unwrap();
+        client
+            .write_all(b"GET /now HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+
+        let mut status = [0; 12];
+        let answered = timeout(IDLE_TIMEOUT / 2, client.read_exact(&mut status)).await;
+        answered.unwrap().unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        assert_eq!(pool[0].read(&mut status).await.unwrap(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_must_make_room_finishes_its_request() {
+        let (mut client, server) = duplex(1_024);
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+        let crowded = CancellationToken::new();
+        crowded.cancel();
+        let stop = CancellationToken::new();
+        tokio::spawn(serve(
+            Arc::new(Slow),
+            Box::new(server),
+            Origin::Socket,
+            stop,
+            crowded,
+        ));
+
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.unwrap();
+        assert!(received.contains("200 OK"), "{received}");
+        assert!(received.contains("connection: close"), "{received}");
     }
 }
