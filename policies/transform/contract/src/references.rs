@@ -16,7 +16,7 @@ const CHAIN_MAX: usize = 100;
 type Edges = HashMap<*const Value, Vec<*const Value>>;
 
 /// The schemas of a document. Their addresses are only keys, and are never dereferenced.
-struct Graph {
+pub(crate) struct Graph {
     edges: Edges,
     /// The schemas in the order of their discovery. All cluster nodes must get the same result, so
     /// it must not depend on hash order.
@@ -37,24 +37,24 @@ pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
         .chain(objects.flat_map(|schemas| schemas.values()))
 }
 
-/// Checks that no chain is too long. A cycle counts once: the validator does not repeat it.
-pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
-    let Graph { edges, order } = build_graph(root, draft)?;
-
-    let mut lengths = HashMap::new();
-    for schema in order {
-        if chain_length(&edges, schema, CHAIN_MAX, &mut lengths).is_none() {
-            return Err(format!(
-                "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the like: \
-                 shorten the chain"
-            ));
+impl Graph {
+    /// Checks that no chain is too long. A cycle counts once: the validator does not repeat it.
+    pub(crate) fn check_chains(&self) -> Result<(), String> {
+        let mut lengths = HashMap::new();
+        for schema in &self.order {
+            if chain_length(&self.edges, *schema, CHAIN_MAX, &mut lengths).is_none() {
+                return Err(format!(
+                    "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the \
+                     like: shorten the chain"
+                ));
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Finds all schemas that are reachable from the root, and resolves their references.
-fn build_graph(root: &Value, draft: Draft) -> Result<Graph, String> {
+pub(crate) fn build_graph(root: &Value, draft: Draft) -> Result<Graph, String> {
     let resource = draft.create_resource_ref(root);
     let id = resource.id().unwrap_or("json-schema:///");
     let base = uri::from_str(id.trim_end_matches('#')).map_err(|error| error.to_string())?;
@@ -88,7 +88,7 @@ fn build_graph(root: &Value, draft: Draft) -> Result<Graph, String> {
             reference_in("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
             reference_in("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
         ];
-        // A broken reference can only be in an unused schema, or compiling would have failed.
+        // Compiling reports a broken reference, unless its schema is unused.
         for target in targets.into_iter().flatten().flatten() {
             successors.push(ptr::from_ref(target.contents()));
             pending.push(target.into_inner());

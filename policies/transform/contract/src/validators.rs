@@ -125,7 +125,7 @@ impl Validators {
     pub(crate) fn for_schema(mut schema: Value) -> Result<Self, String> {
         let size = SchemaSize::prepare(&mut schema, Direction::Request)?;
         let validator = size
-            .with_stack(|| build(&schema, options()))
+            .with_stack(|| build(&schema, Draft::default().detect(&schema), options()))
             .map_err(|flaw| with_location(&flaw.pointer, &flaw.problem))?;
         Ok(Self {
             validator: Some(validator),
@@ -141,7 +141,8 @@ impl Validators {
         schema: &mut Value,
     ) -> Result<(Self, Flaws), String> {
         let size = SchemaSize::prepare(schema, bundle.direction)?;
-        let compile = |schema: &Value| build(schema, options().with_draft(Draft::Draft202012));
+        let draft = Draft::Draft202012;
+        let compile = |schema: &Value| build(schema, draft, options().with_draft(draft));
         let missing = &bundle.missing;
         let (validator, flaws) = size.with_stack(|| {
             // Most documents compile unchanged. Only otherwise is each schema tried on its own.
@@ -367,8 +368,18 @@ impl SchemaSize {
 
 type Options = ValidationOptions<'static, std::sync::Arc<dyn jsonschema::Retrieve>, Metered>;
 
-/// Compiles a schema.
-fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, Flaw> {
+/// Compiles a schema. `draft` is the version that the compiler chooses with these options.
+fn build(schema: &Value, draft: Draft, options: Options) -> Result<Validator<Metered>, Flaw> {
+    let without_location = |problem: String| Flaw {
+        pointer: String::new(),
+        problem,
+    };
+    // The time to compile a chain grows with the square of its length.
+    let graph = references::build_graph(schema, draft);
+    if let Ok(graph) = &graph {
+        graph.check_chains().map_err(without_location)?;
+    }
+
     let validator = options.build(schema).map_err(|error| Flaw {
         pointer: error.instance_path().to_string(),
         problem: match error.kind() {
@@ -379,10 +390,8 @@ fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, Flaw> {
             _ => error.to_string(),
         },
     })?;
-    references::check_chains(schema, validator.draft()).map_err(|problem| Flaw {
-        pointer: String::new(),
-        problem,
-    })?;
+    // The compiler's error comes first, because it has a location.
+    graph.map_err(without_location)?;
     Ok(validator)
 }
 

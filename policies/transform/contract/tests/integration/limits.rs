@@ -275,6 +275,23 @@ fn chains_of_schemas_for_one_value_have_a_limit() {
 }
 
 #[test]
+fn a_long_chain_is_refused_before_it_is_compiled() {
+    // Only the compiler finds the fault in the last schema.
+    let error_of_chain = |length: usize| {
+        let chain = numbered(length + 1, |number| {
+            if number < length {
+                reference(number + 1)
+            } else {
+                json!({"minimum": "one"})
+            }
+        });
+        compile(&chain.to_string()).unwrap_err()
+    };
+    assert!(!error_of_chain(40).contains("shorten the chain"));
+    assert!(error_of_chain(500).contains("shorten the chain"));
+}
+
+#[test]
 fn deep_schemas_are_compiled_and_dropped_on_a_small_stack() {
     // Each schema is compiled after the schema that it refers to and owns.
     let mut chain = numbered(
