@@ -16,6 +16,8 @@ use crate::{budget::Meter, json_size::JsonSize};
 
 /// A list or object with this many items in it is large: the validator may cache its result.
 const LARGE_ITEMS: u32 = 16;
+/// The number of levels that `serde_json` reads.
+const LEVELS_MAX: usize = 127;
 
 /// How a member name relates to the schemas of its object. The highest mark wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -219,6 +221,11 @@ fn describe_parse_error(error: &serde_json::Error) -> String {
     if error.is_data() {
         // Duplicate members are the only data error that `Builder` raises.
         format!("must not have a member twice in an object: see line {line}, column {column}")
+    } else if error.to_string().starts_with("recursion limit") {
+        format!(
+            "must not have more than {LEVELS_MAX} levels of lists and objects: see line {line}, \
+             column {column}"
+        )
     } else {
         format!("must be valid JSON: see line {line}, column {column}")
     }
@@ -334,15 +341,18 @@ mod tests {
 
     #[test]
     fn malformed_documents_are_refused() {
-        for json in [
-            &b""[..],
-            b"{",
-            b"[1,]",
-            b"1 2",
-            b"\xff",
-            "[".repeat(100_000).as_bytes(),
-        ] {
+        for json in [&b""[..], b"{", b"[1,]", b"1 2", b"\xff"] {
             assert!(parse(json).unwrap_err().contains("valid JSON"));
+        }
+    }
+
+    #[test]
+    fn the_error_for_a_deep_document_names_the_nesting() {
+        let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
+        assert!(parse(nested(LEVELS_MAX).as_bytes()).is_ok());
+        for levels in [LEVELS_MAX + 1, 100_000] {
+            let error = parse(nested(levels).as_bytes()).unwrap_err();
+            assert!(error.contains("more than 127 levels"), "{error}");
         }
     }
 }
