@@ -1,5 +1,7 @@
 //! The registry of metrics.
 
+mod policy_limit;
+
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
@@ -8,6 +10,7 @@ use prometheus::{
     proto::{Metric, MetricFamily, MetricType},
 };
 
+use self::policy_limit::PolicyLimit;
 use super::Family;
 
 /// The metrics of a process. Unlike [`prometheus::Registry`], it can also list metrics that have no
@@ -16,6 +19,7 @@ use super::Family;
 pub struct Registry {
     collectors: prometheus::Registry,
     descs: Arc<Mutex<Vec<Desc>>>,
+    policy_limit: Arc<Mutex<PolicyLimit>>,
 }
 
 impl Registry {
@@ -81,7 +85,9 @@ impl Registry {
 
     /// Returns the current values. Metrics without values are left out.
     pub fn gather(&self) -> Vec<MetricFamily> {
-        self.collectors.gather()
+        let mut families = self.collectors.gather();
+        self.policy_limit.lock().apply(&mut families);
+        families
     }
 
     /// Returns the name, help text and labels of every metric.
