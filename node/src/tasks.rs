@@ -5,6 +5,7 @@ pub(crate) mod catch_up;
 pub(crate) mod certificates;
 pub(crate) mod clocks;
 pub(crate) mod drains;
+pub(crate) mod expired_limits;
 pub(crate) mod expiry;
 pub(crate) mod freshness;
 pub(crate) mod listing;

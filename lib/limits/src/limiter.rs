@@ -122,6 +122,13 @@ impl Queues {
     pub(crate) fn has_pushes(&self) -> bool {
         !self.urgent.is_empty() || !self.bulk.is_empty()
     }
+
+    /// Frees memory, but keeps room for twice the keys.
+    fn shrink(&mut self) {
+        self.urgent.shrink_to(2 * self.urgent.len());
+        self.bulk.shrink_to(2 * self.bulk.len());
+        self.watched.shrink_to(2 * self.watched.len());
+    }
 }
 
 /// Counts requests by key, and compares them with their limits. All threads share one limiter.
@@ -350,6 +357,13 @@ impl Limiter {
     /// Returns how many keys were evicted, and when.
     pub fn evictions(&self) -> Evictions {
         self.table.evictions()
+    }
+
+    /// Frees the memory of expired keys. Call it at intervals: a call visits only a few thousand
+    /// keys that are still in use, and the next call continues after them.
+    pub fn free_expired(&self, now: Timestamp) {
+        self.table.sweep_next(self.context(now));
+        self.queues.lock().shrink();
     }
 
     /// Returns the context of a decision, given the wall clock.
@@ -628,5 +642,42 @@ mod tests {
         let queues = limiter.queues.lock();
         let capacity = limiter.table.capacity();
         assert_eq!([queues.watched.len(), queues.bulk.len()], [capacity; 2]);
+    }
+
+    #[test]
+    fn expired_keys_free_their_memory_with_limited_work_for_the_others() {
+        let limiter = Limiter::new(
+            Settings {
+                keys: 20_000,
+                seed: 0,
+            },
+            || {},
+        );
+        let add_keys = |numbers: std::ops::Range<u64>, now: Timestamp| {
+            for number in numbers {
+                let request = Request {
+                    key: Key::new(number).unwrap(),
+                    rule: per_minute(9, Scope::Cluster),
+                    cost: 1,
+                };
+                limiter.acquire(request, now);
+            }
+        };
+        let sum = |read: fn(&table::Shard) -> usize| -> usize {
+            let shards = limiter.table.shards().iter();
+            shards.map(|shard| read(&shard.lock())).sum()
+        };
+        let after = |seconds: u64| NOW + Duration::from_secs(seconds);
+        add_keys(1..8_001, NOW);
+        add_keys(8_001..18_001, after(50));
+
+        limiter.free_expired(after(90));
+        assert!((12_000..18_000).contains(&sum(|shard| shard.counters.len())));
+        limiter.free_expired(after(90));
+        limiter.free_expired(after(90));
+        assert_eq!(sum(|shard| shard.counters.len()), 10_000);
+
+        limiter.free_expired(after(150));
+        assert_eq!(sum(|shard| shard.counters.capacity()), 0);
     }
 }

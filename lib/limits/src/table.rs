@@ -2,8 +2,9 @@
 //!
 //! The capacity is measured in *slots*. A key takes one slot, or several if it has many entries.
 //!
-//! No timer removes idle keys. A shard sweeps them when it has doubled, so the work is proportional
-//! to the requests. If that frees too few slots, the shard evicts keys.
+//! A shard sweeps its idle keys when it has doubled, so the work is proportional to the requests.
+//! If that frees too few slots, the shard evicts keys. [`Table::sweep_next`] frees the memory of
+//! shards that no longer grow.
 //!
 //! A key takes one more slot for every 20 entries in its log.
 
@@ -11,6 +12,7 @@ use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
     hash::{BuildHasherDefault, Hasher},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use base::random::{mix_bits, scaled};
@@ -28,6 +30,8 @@ const SHARD_KEYS: usize = 1_024;
 const ENTRIES_PER_SLOT: usize = 20;
 /// A shard with fewer used slots than this does not look for idle keys.
 const SWEEP_AT_MIN: usize = 16;
+/// [`Table::sweep_next`] ends once it has visited this many keys that are still in use.
+const KEPT_KEYS_MAX: usize = 4_096;
 /// A full shard frees its capacity divided by this at once.
 const EVICTION_DIVISOR: usize = 16;
 
@@ -48,6 +52,8 @@ pub(crate) struct Table {
     /// The capacity of each shard, in slots.
     shard_slots: usize,
     evictions: Mutex<Evictions>,
+    /// The number of shards that [`Self::sweep_next`] has swept.
+    swept_shards: AtomicUsize,
     pub(crate) consumers: ConsumerIndex,
 }
 
@@ -79,6 +85,7 @@ impl Table {
             // Shards don't fill evenly.
             shard_slots: shard_keys + shard_keys / 4,
             evictions: Mutex::default(),
+            swept_shards: AtomicUsize::new(0),
             consumers: ConsumerIndex::default(),
         }
     }
@@ -123,6 +130,28 @@ impl Table {
             evictions.last_at = evictions.last_at.max(context.wall_clock);
             evictions.policy = candidates[0].policy;
         }
+        self.plan_sweep(shard);
+    }
+
+    /// Sweeps the shards in turn, and frees their spare memory. An idle key is visited only once,
+    /// and the work for the other keys has a limit.
+    pub(crate) fn sweep_next(&self, context: Context) {
+        let mut kept_keys = 0;
+        for _ in 0..self.shards.len() {
+            let index = self.swept_shards.fetch_add(1, Relaxed) % self.shards.len();
+            let mut shard = self.shards[index].lock();
+            shard.sweep(context, &self.consumers);
+            shard.shrink();
+            self.plan_sweep(&mut shard);
+
+            kept_keys += shard.counters.len();
+            if kept_keys >= KEPT_KEYS_MAX {
+                return;
+            }
+        }
+    }
+
+    fn plan_sweep(&self, shard: &mut Shard) {
         shard.sweep_at = (2 * shard.used_slots)
             .max(SWEEP_AT_MIN)
             .min(self.shard_slots);
@@ -157,6 +186,12 @@ impl Shard {
             self.used_slots += slots(counter);
             true
         });
+    }
+
+    /// Frees memory, but keeps room for twice the keys.
+    fn shrink(&mut self) {
+        self.counters.shrink_to(2 * self.counters.len());
+        self.unstored.shrink_to(2 * self.unstored.len());
     }
 
     /// Returns all keys, first the least used keys of the policy that takes the most slots.

@@ -39,8 +39,8 @@ use crate::{
     node::{Node, crashes, sources},
     notify, registries, rollout,
     tasks::{
-        audit_log, catch_up, certificates, clocks, drains, expiry, freshness, listing::Listing,
-        private_keys, quotas, rotation,
+        audit_log, catch_up, certificates, clocks, drains, expired_limits, expiry, freshness,
+        listing::Listing, private_keys, quotas, rotation,
     },
     traffic, uploads,
 };
@@ -203,6 +203,7 @@ impl Runner {
     fn spawn_restarted_tasks(&self, cluster: &Arc<ClusterHandle>) {
         let tasks = &self.node.tasks;
         tasks.spawn(restarted(cluster, certificates::watch));
+        tasks.spawn(restarted(cluster, expired_limits::free_periodically));
 
         let shared = (self.rollouts.clone(), self.doctor.clone());
         self.spawn_restarted(cluster, move |node, cluster| {
