@@ -11,9 +11,10 @@ use http_body::{Body, SizeHint};
 use crate::{
     client::wire::RequestBytes,
     message::{
-        body::{BodyError, FramePoll},
+        body::{BodyError, FramePoll, SpliceBody},
         http2::ReceivedBody,
     },
+    support::socket::pipe::Pipe,
 };
 
 /// The body of a request as the client sends it.
@@ -27,16 +28,22 @@ pub enum Incoming {
     H2(ReceivedBody),
 }
 
+impl SpliceBody for Incoming {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        match self {
+            Self::Empty => Poll::Ready(None),
+            Self::H1(body) => body.poll_spliced(pipe, cx),
+            Self::H2(body) => Pin::new(body).poll_frame(cx),
+        }
+    }
+}
+
 impl Body for Incoming {
     type Data = Bytes;
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        match self.get_mut() {
-            Self::Empty => Poll::Ready(None),
-            Self::H1(body) => Pin::new(body).poll_frame(cx),
-            Self::H2(body) => Pin::new(body).poll_frame(cx),
-        }
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

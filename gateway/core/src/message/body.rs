@@ -12,11 +12,14 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
-use crate::message::{
-    buffered::{self, BufferError, Buffered, ReadOutcome},
-    encoded::EncodedBodies,
-    error::ErrorResponse,
-    h1,
+use crate::{
+    message::{
+        buffered::{self, BufferError, Buffered, ReadOutcome},
+        encoded::EncodedBodies,
+        error::ErrorResponse,
+        h1,
+    },
+    support::socket::pipe::Pipe,
 };
 
 /// The reason why a body is incomplete.
@@ -79,6 +82,18 @@ impl BodyError {
 
 /// The result of polling a body for its next frame.
 pub type FramePoll = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+
+/// A body whose data can bypass the gateway's memory (docs/design/http.md#splicing).
+pub trait SpliceBody: Body<Data = Bytes, Error = BodyError> + Unpin {
+    /// Like `poll_frame`, but may put the next data into the pipe, which must be empty. The frame
+    /// then has no data. Code that needs the data must not pass a pipe on.
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll;
+}
+
+/// Returns the size of a frame's data, with the part that is in the pipe.
+pub fn data_length(frame: &Frame<Bytes>, pipe: Option<&Pipe>) -> usize {
+    frame.data_ref().map_or(0, Bytes::len) + pipe.map_or(0, Pipe::len)
+}
 
 /// Marks a response whose body was delimited by the connection close, so it may be truncated.
 #[derive(Debug, Clone, Copy)]
@@ -148,6 +163,11 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.inner()
             .map_or(Poll::Ready(()), |inner| inner.poll_upload(cx))
+    }
+
+    /// See [`SpliceBody::poll_spliced`]. The default ignores the pipe, so a wrapper sees all data.
+    fn poll_spliced(&mut self, _pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        Pin::new(self).poll_frame(cx)
     }
 }
 
@@ -284,16 +304,22 @@ impl ResponseBody {
     }
 }
 
+impl SpliceBody for ResponseBody {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        match &mut self.0 {
+            Source::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
+            Source::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Source::Stream(body) => body.poll_spliced(pipe, cx),
+        }
+    }
+}
+
 impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        match &mut self.get_mut().0 {
-            Source::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Source::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Source::Stream(body) => Pin::new(&mut **body).poll_frame(cx),
-        }
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -110,6 +110,8 @@ pub struct Metrics {
     pub connections_evicted: Count,
     /// Upgraded connections.
     pub tunnels: Count,
+    /// Bytes that were sent from pipes.
+    pub spliced_bytes: Count,
     /// Connections closed because of a missing or invalid PROXY header.
     pub proxy_header_failures: Count,
     /// Successful TLS handshakes.
@@ -179,7 +181,7 @@ struct PlainCounter {
     read: fn(&Metrics) -> &Count,
 }
 
-const COUNTERS: [PlainCounter; 12] = [
+const COUNTERS: [PlainCounter; 13] = [
     PlainCounter {
         name: "phalanx_framing_refusals_total",
         help: "Client connections closed because a message had invalid framing.",
@@ -204,6 +206,11 @@ const COUNTERS: [PlainCounter; 12] = [
         name: "phalanx_tunnels_total",
         help: "Upgraded client connections, such as WebSockets.",
         read: |worker| &worker.tunnels,
+    },
+    PlainCounter {
+        name: "phalanx_spliced_bytes_total",
+        help: "Bytes that were sent to clients and targets without a copy (`splice`).",
+        read: |worker| &worker.spliced_bytes,
     },
     PlainCounter {
         name: "phalanx_proxy_header_failures_total",

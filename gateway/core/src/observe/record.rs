@@ -118,6 +118,14 @@ impl ExchangeRecord {
         }
     }
 
+    /// True if a tap may copy the response body.
+    #[inline]
+    pub fn is_captured(&self) -> bool {
+        self.details
+            .as_ref()
+            .is_some_and(|details| details.capture.is_some())
+    }
+
     /// Records a part of the response body.
     #[inline]
     pub fn record_response_chunk(&self, part: &[u8]) {

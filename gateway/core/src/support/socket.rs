@@ -17,6 +17,7 @@
 //! - If the connection fails while the rest of a partial send waits, the rest is lost. A client
 //!   that never reads it is closed by the idle timeout, and not by the stall timeout.
 
+pub mod pipe;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,8 @@ use tokio::{
     net::TcpStream,
     task::{AbortHandle, coop},
 };
+
+use self::pipe::{Pipe, SPLICED_BYTES_MIN, Splice};
 
 /// The maximum size of the batched writes between two reads. A new connection's send buffer holds
 /// this much. A longer stream may fill the buffer, and gains nothing from the copy.
@@ -113,6 +116,22 @@ fn report_failure(error: &io::Error) {
     tracing::warn!(%error, "io_uring has failed; this worker continues with epoll alone");
 }
 
+/// Waits until the stream is writable, and then calls `write`, which must not block.
+fn poll_write_with(
+    stream: &TcpStream,
+    cx: &mut Context<'_>,
+    mut write: impl FnMut() -> io::Result<usize>,
+) -> Poll<io::Result<usize>> {
+    loop {
+        // This also uses the budget of the task, so a long transfer yields.
+        ready!(stream.poll_write_ready(cx))?;
+        match stream.try_io(Interest::WRITABLE, &mut write) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            written => return Poll::Ready(written),
+        }
+    }
+}
+
 /// A TCP connection to a client or a target.
 ///
 /// A flush returns at once. If the peer sends but does not read, dropping the socket may lose its
@@ -129,6 +148,9 @@ pub struct Socket {
 struct Shared {
     stream: RefCell<TcpStream>,
     last_write: RefCell<LastWrite>,
+    /// True if the last read was large, or has filled its buffer. Data that trickles in needs fewer
+    /// system calls without a pipe.
+    is_receiving_much: Cell<bool>,
 }
 
 /// The state of the latest write of a socket.
@@ -204,6 +226,7 @@ impl Socket {
         let shared = Shared {
             stream: RefCell::new(stream),
             last_write: RefCell::new(LastWrite::Sent),
+            is_receiving_much: Cell::new(false),
         };
         Self {
             shared: Rc::new(shared),
@@ -247,6 +270,28 @@ impl Socket {
         true
     }
 
+    /// Writes data that the kernel holds back, so that it shares a packet with the next write.
+    pub(crate) fn poll_write_more(
+        &self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_sent(cx))?;
+        let stream = &*self.shared.stream.borrow();
+        let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
+        poll_write_with(stream, cx, || Ok(send(stream, bytes, flags)?))
+            .map(|written| self.record_write(written))
+    }
+
+    /// Remembers the failure of a direct write.
+    fn record_write(&self, written: io::Result<usize>) -> io::Result<usize> {
+        if let Err(error) = &written {
+            let failed = LastWrite::Failed(error.kind());
+            self.shared.last_write.replace(failed);
+        }
+        written
+    }
+
     /// Writes the final data and sends the FIN in the same packet. A later close would need a
     /// separate packet, and the kernel would drop unsent data if unread data from the client were
     /// pending.
@@ -255,19 +300,9 @@ impl Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_sent(cx))?;
-        let stream = &*self.shared.stream.borrow();
-        // `MORE` holds the data back until the shutdown below adds the FIN.
-        let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-        let written = loop {
-            ready!(stream.poll_write_ready(cx))?;
-            match stream.try_io(Interest::WRITABLE, || Ok(send(stream, bytes, flags)?)) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                result => break result?,
-            }
-        };
-
+        let written = ready!(self.poll_write_more(cx, bytes))?;
         if written == bytes.len() {
+            let stream = &*self.shared.stream.borrow();
             // This fails if the peer has closed the connection, which does no harm.
             let _ = SockRef::from(stream).shutdown(Shutdown::Write);
         }
@@ -313,6 +348,33 @@ impl Drop for Socket {
     }
 }
 
+impl Splice for Socket {
+    fn fill_pipe(&mut self, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
+        if !self.shared.is_receiving_much.get() {
+            return Ok(0);
+        }
+        let bytes = self.shared.stream.borrow_mut().fill_pipe(pipe, bytes_max)?;
+        if bytes > 0 {
+            self.bytes_since_read = 0;
+            let is_much = bytes >= SPLICED_BYTES_MIN;
+            self.shared.is_receiving_much.set(is_much);
+        }
+        Ok(bytes)
+    }
+
+    fn poll_drain_pipe(
+        &mut self,
+        pipe: &mut Pipe,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_sent(cx))?;
+        let sent = ready!(self.shared.stream.borrow_mut().poll_drain_pipe(pipe, cx));
+        let sent = self.record_write(sent)?;
+        self.bytes_since_read = self.bytes_since_read.saturating_add(sent);
+        Poll::Ready(Ok(sent))
+    }
+}
+
 impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -321,8 +383,11 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut *self.shared.stream.borrow_mut()).poll_read(cx, buf))?;
-        if buf.filled().len() > before {
+        let bytes = buf.filled().len() - before;
+        if bytes > 0 {
             self.bytes_since_read = 0;
+            let is_much = bytes >= SPLICED_BYTES_MIN || buf.remaining() == 0;
+            self.shared.is_receiving_much.set(is_much);
         } else if let LastWrite::Failed(io::ErrorKind::ConnectionReset) =
             *self.shared.last_write.borrow()
         {
@@ -368,12 +433,7 @@ impl AsyncWrite for Socket {
             [only] => Pin::new(stream).poll_write(cx, only),
             _ => Pin::new(stream).poll_write_vectored(cx, slices),
         });
-        if let Err(error) = &written {
-            self.shared
-                .last_write
-                .replace(LastWrite::Failed(error.kind()));
-        }
-        Poll::Ready(written)
+        Poll::Ready(self.record_write(written))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use gateway_core::{
     client::{connection::Connection, streams::Stream, upload::Progress},
     message::{
-        body::{BodyError, ResponseBody},
+        body::{BodyError, FramePoll, ResponseBody, SpliceBody, data_length},
         error::ErrorResponse,
         grpc::Call,
         reason::Reason,
@@ -22,6 +22,7 @@ use gateway_core::{
     observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
     support::{
         held_resource::HeldResource,
+        socket::pipe::Pipe,
         timer::{self, CoarseInstant},
     },
 };
@@ -167,7 +168,7 @@ impl Ending {
 
     /// Records a frame of `body` on its way to the client.
     #[inline]
-    fn record_frame(&mut self, frame: &Frame<Bytes>, body: &mut ResponseBody) {
+    fn record_frame(&mut self, frame: &Frame<Bytes>, pipe: Option<&Pipe>, body: &mut ResponseBody) {
         if let Some(trailers) = frame.trailers_ref() {
             self.read_grpc_status(trailers);
             // A gRPC response reports an error of the request body in its trailers.
@@ -175,7 +176,7 @@ impl Ending {
                 self.reason.get_or_insert(error.reason);
             }
         } else if let Some(data) = frame.data_ref() {
-            self.bytes_out += data.len() as u64;
+            self.bytes_out += data_length(frame, pipe) as u64;
             self.record.record_response_chunk(data);
             // gRPC-Web sends its trailers as a part of the body.
             if self.call.is_some()
@@ -348,16 +349,11 @@ impl ClientBody {
     }
 }
 
-impl Body for ClientBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { body, exchange, .. } = self.get_mut();
-        let frame = match panics::catch(|| Pin::new(&mut *body).poll_frame(cx)) {
+impl SpliceBody for ClientBody {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        let Self { body, exchange, .. } = self;
+        let mut pipe = pipe.filter(|_| !exchange.record.is_captured());
+        let frame = match panics::catch(|| body.poll_spliced(pipe.as_deref_mut(), cx)) {
             Ok(polled) => ready!(polled),
             Err(panic) => {
                 exchange.report_panic(panic);
@@ -366,7 +362,7 @@ impl Body for ClientBody {
         };
 
         match &frame {
-            Some(Ok(frame)) => exchange.record_frame(frame, body),
+            Some(Ok(frame)) => exchange.record_frame(frame, pipe.as_deref(), body),
             Some(Err(BodyError::Timeout)) => exchange.reason = Some(Reason::ResponseTimeout),
             Some(Err(BodyError::Revoked)) => exchange.reason = Some(Reason::AccessEnded),
             Some(Err(BodyError::Gateway(error))) => exchange.reason = Some(error.reason),
@@ -377,6 +373,15 @@ impl Body for ClientBody {
         let has_trailers = || matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
         exchange.announce_end_if(|| frame.is_none() || has_trailers() || body.is_end_stream());
         Poll::Ready(frame)
+    }
+}
+
+impl Body for ClientBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -20,11 +20,12 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use gateway_core::{
     client::client_address::ClientAddress,
-    message::body::{BodyError, BodyStream, ResponseBody},
+    message::body::{BodyError, BodyStream, FramePoll, ResponseBody},
+    support::socket::pipe::Pipe,
     tls::ClientChain,
 };
 use gateway_routes::CompiledConfig;
-use http_body::{Body, Frame, SizeHint};
+use http_body::{Body, SizeHint};
 use model::{Consumer, Name};
 use policy::{
     caller::{AccessToken, Caller},
@@ -289,20 +290,21 @@ impl BodyStream for OwnedBody {
     fn inner(&mut self) -> Option<&mut ResponseBody> {
         Some(&mut self.body)
     }
+
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        if self.stream.poll_revoked(cx).is_ready() {
+            return Poll::Ready(Some(Err(BodyError::Revoked)));
+        }
+        self.body.poll_spliced(pipe, cx)
+    }
 }
 
 impl Body for OwnedBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if self.stream.poll_revoked(cx).is_ready() {
-            return Poll::Ready(Some(Err(BodyError::Revoked)));
-        }
-        Pin::new(&mut self.body).poll_frame(cx)
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -583,6 +583,12 @@ async fn serve_listeners(
     tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
     let mut phase = shared.phase.clone();
     let worker = Rc::new(Worker::new(worker_index, shared, counts));
+    let metrics = worker.services.metrics.clone();
+    socket::pipe::enable(
+        worker.services.client.worker_count,
+        worker.services.settings.limits.descriptors_end,
+        move |bytes| metrics.spliced_bytes.add(bytes),
+    );
 
     let mut accept_tasks = Vec::new();
     for (listener, kind) in listeners {

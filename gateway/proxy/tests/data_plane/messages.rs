@@ -15,6 +15,7 @@ mod lingering;
 mod proxy;
 mod responses;
 mod spellings;
+mod splicing;
 mod suffixes;
 mod transfer_encoding;
 mod upgrades;

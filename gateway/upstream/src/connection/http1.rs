@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use gateway_core::{
     client::{connection_auth::LoginOwner, upload::RequestBody},
     message::{
-        body::{BodyError, FramePoll},
+        body::{BodyError, FramePoll, SpliceBody},
         h1::{
             ParseError, buffers,
             decoder::{Decoded, Decoder},
@@ -24,7 +24,10 @@ use gateway_core::{
             response::{self, Head},
         },
     },
-    support::timer::{self, CoarseInstant},
+    support::{
+        socket::pipe::Pipe,
+        timer::{self, CoarseInstant},
+    },
 };
 use http::{HeaderMap, Method, Request, header};
 use http_body::{Body, Frame, SizeHint};
@@ -464,7 +467,7 @@ impl ResponseBytes {
     }
 
     /// Decodes the next frame, and reads from the connection as needed.
-    fn poll_data(&mut self, cx: &mut Context<'_>) -> FramePoll {
+    fn poll_data(&mut self, mut pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
         loop {
             let Some(exchange) = &mut self.exchange else {
                 return Poll::Ready(self.is_broken.then_some(Err(BodyError::Short)));
@@ -476,6 +479,12 @@ impl ResponseBytes {
                 Decoded::Trailers(trailers) => Some(Frame::trailers(trailers)),
                 Decoded::End => None,
                 Decoded::More => {
+                    let io = exchange.connection.io.get_mut();
+                    if self.decoder.splice(io, pipe.as_deref_mut())? > 0 {
+                        self.release_if_done();
+                        return Poll::Ready(Some(Ok(Frame::data(Bytes::new()))));
+                    }
+
                     let read_bytes = ready!(exchange.poll_fill(self.decoder.read_room(), cx))?;
                     if read_bytes > 0 {
                         continue;
@@ -500,18 +509,14 @@ impl ResponseBytes {
     }
 }
 
-impl Body for ResponseBytes {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        let this = self.get_mut();
+impl SpliceBody for ResponseBytes {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
         // The response may have begun before the end of the request, so keep sending.
-        let _ = this.poll_upload(cx);
-        let mut frame = this.poll_data(cx);
+        let _ = self.poll_upload(cx);
+        let mut frame = self.poll_data(pipe, cx);
         // The target may wait for the rest of a request that will never come.
         if frame.is_pending()
-            && let Some(exchange) = &this.exchange
+            && let Some(exchange) = &self.exchange
             && let Some(upload) = exchange.request.body().progress()
             && let Some(error) = upload.error()
         {
@@ -519,10 +524,19 @@ impl Body for ResponseBytes {
         }
 
         if matches!(frame, Poll::Ready(Some(Err(_)))) {
-            this.exchange = None;
-            this.is_broken = true;
+            self.exchange = None;
+            self.is_broken = true;
         }
         frame
+    }
+}
+
+impl Body for ResponseBytes {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

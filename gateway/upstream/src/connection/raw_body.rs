@@ -6,9 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::{
-    body::{BodyError, FramePoll},
-    http2::TunnelStream,
+use gateway_core::{
+    message::{
+        body::{BodyError, FramePoll, SpliceBody},
+        http2::TunnelStream,
+    },
+    support::socket::pipe::Pipe,
 };
 use http_body::{Body, Frame, SizeHint};
 
@@ -45,13 +48,10 @@ impl RawBody {
     }
 }
 
-impl Body for RawBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        match self.get_mut() {
-            Self::Http1(body) => Pin::new(body).poll_frame(cx),
+impl SpliceBody for RawBody {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        match self {
+            Self::Http1(body) => body.poll_spliced(pipe, cx),
             Self::Http2(body) => Pin::new(body).poll_frame(cx),
             Self::Peeked(body) => match body.first.take() {
                 Some(first) => Poll::Ready(Some(Ok(first))),
@@ -59,6 +59,15 @@ impl Body for RawBody {
             },
             Self::WebSocket(_) => Poll::Ready(None),
         }
+    }
+}
+
+impl Body for RawBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -8,11 +8,11 @@ use std::{
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        body::{BodyError, BodyStream, FramePoll},
+        body::{BodyError, BodyStream, FramePoll, SpliceBody},
         headers,
         provenance::TargetFingerprint,
     },
-    support::timer::CoarseInstant,
+    support::{socket::pipe::Pipe, timer::CoarseInstant},
 };
 use http_body::{Body, SizeHint};
 
@@ -64,20 +64,15 @@ impl BodyStream for TargetBody {
             _ => Poll::Ready(()),
         }
     }
-}
 
-impl Body for TargetBody {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
         let Self {
             body,
             timeout,
             open_request,
             ..
-        } = self.get_mut();
-        let frame = Pin::new(body).poll_frame(cx);
+        } = self;
+        let frame = body.poll_spliced(pipe, cx);
         let upload_moved_at = open_request
             .upload
             .as_ref()
@@ -107,6 +102,15 @@ impl Body for TargetBody {
             None => {}
         }
         Poll::Ready(frame)
+    }
+}
+
+impl Body for TargetBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -14,10 +14,13 @@ use super::Progress;
 use crate::{
     client::{incoming::Incoming, replay::ReplayReader},
     message::{
-        body::{BodyError, FramePoll},
+        body::{BodyError, FramePoll, SpliceBody, data_length},
         error::ErrorResponse,
     },
-    support::timer::{self, CoarseInstant},
+    support::{
+        socket::pipe::Pipe,
+        timer::{self, CoarseInstant},
+    },
 };
 
 /// A request body on its way to a target.
@@ -80,18 +83,24 @@ impl RequestBody {
     }
 }
 
+impl SpliceBody for RequestBody {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        match self {
+            Self::Empty => Poll::Ready(None),
+            Self::Replayable(reader) => Pin::new(reader).poll_frame(cx),
+            Self::Changed(body) => poll_changed(&mut **body, cx),
+            Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Self::Incoming(body, progress) => poll_incoming(body, progress, pipe, cx),
+        }
+    }
+}
+
 impl Body for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        match self.get_mut() {
-            Self::Empty => Poll::Ready(None),
-            Self::Replayable(reader) => Pin::new(reader).poll_frame(cx),
-            Self::Changed(body) => poll_changed(&mut **body, cx),
-            Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Self::Incoming(body, progress) => poll_incoming(body, progress, cx),
-        }
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -132,12 +141,19 @@ fn poll_changed(body: &mut dyn ChangedBody, cx: &mut Context<'_>) -> FramePoll {
 }
 
 /// Polls the client's body, records its progress, and enforces its maximum size.
-fn poll_incoming(body: &mut Incoming, progress: &Progress, cx: &mut Context<'_>) -> FramePoll {
+fn poll_incoming(
+    body: &mut Incoming,
+    progress: &Progress,
+    pipe: Option<&mut Pipe>,
+    cx: &mut Context<'_>,
+) -> FramePoll {
     if progress.is_broken() {
         return Poll::Ready(Some(Err(BodyError::Short)));
     }
 
-    let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
+    // A tap needs the data.
+    let mut pipe = pipe.filter(|_| progress.copy.get().is_none());
+    let Poll::Ready(mut frame) = body.poll_spliced(pipe.as_deref_mut(), cx) else {
         progress.begin_wait();
         return Poll::Pending;
     };
@@ -146,7 +162,7 @@ fn poll_incoming(body: &mut Incoming, progress: &Progress, cx: &mut Context<'_>)
 
     match &mut frame {
         Some(Ok(frame)) => {
-            progress.record_frame(frame);
+            progress.record_frame(frame, pipe.as_deref());
             if progress.exceeded().is_some() {
                 progress.is_broken.set(true);
                 return Poll::Ready(Some(Err(BodyError::TooLarge)));
@@ -184,8 +200,8 @@ impl Progress {
     }
 
     /// Counts the data of a frame, and copies it for taps.
-    fn record_frame(&self, frame: &Frame<Bytes>) {
-        let length = frame.data_ref().map_or(0, Bytes::len);
+    fn record_frame(&self, frame: &Frame<Bytes>, pipe: Option<&Pipe>) {
+        let length = data_length(frame, pipe);
         self.bytes.update(|bytes| bytes + length as u64);
         if let Some(stream) = self.stream.get() {
             stream.record_received(length);

@@ -9,10 +9,13 @@ use std::{
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::{Wire, interim::CONTINUE};
-use crate::message::{
-    body::{BodyError, FramePoll},
-    h1::decoder::{Decoded, Decoder},
+use super::{ReadState, Wire, interim::CONTINUE};
+use crate::{
+    message::{
+        body::{BodyError, FramePoll, SpliceBody},
+        h1::decoder::{Decoded, Decoder},
+    },
+    support::socket::pipe::Pipe,
 };
 
 impl Wire {
@@ -59,7 +62,7 @@ impl Wire {
     pub fn poll_discard_body(&self, allowed_bytes: &mut u64, cx: &mut Context<'_>) -> Poll<bool> {
         let request_number = self.read_state.borrow().request_number;
         loop {
-            match ready!(self.poll_body(request_number, cx)) {
+            match ready!(self.poll_body(request_number, None, cx)) {
                 None => return Poll::Ready(true),
                 Some(Err(_)) => return Poll::Ready(false),
                 Some(Ok(frame)) => {
@@ -85,7 +88,12 @@ impl Wire {
     }
 
     /// Reads the body of the request with this number.
-    fn poll_body(&self, request_number: u64, cx: &mut Context<'_>) -> FramePoll {
+    fn poll_body(
+        &self,
+        request_number: u64,
+        mut pipe: Option<&mut Pipe>,
+        cx: &mut Context<'_>,
+    ) -> FramePoll {
         let read_state = &mut *self.read_state.borrow_mut();
         if read_state.request_number != request_number {
             // The connection has moved on to a later request, whose bytes this body must not get.
@@ -94,12 +102,7 @@ impl Wire {
 
         loop {
             match read_state.decoder.decode(&mut read_state.buf) {
-                Ok(Decoded::Data(data)) => {
-                    if read_state.decoder.is_done() {
-                        read_state.wake();
-                    }
-                    return Poll::Ready(Some(Ok(Frame::data(data))));
-                }
+                Ok(Decoded::Data(data)) => return read_state.yield_data(data),
                 Ok(Decoded::Trailers(trailers)) => {
                     read_state.wake();
                     return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
@@ -123,6 +126,14 @@ impl Wire {
             // `100 Continue` is sent only now that the body is needed.
             ready!(self.poll_write_continue(read_state, cx))?;
 
+            let decoder = &mut read_state.decoder;
+            let spliced_bytes = decoder.splice(&mut self.io.borrow_mut(), pipe.as_deref_mut())?;
+            if spliced_bytes > 0 {
+                self.watch.record_read(spliced_bytes);
+                read_state.is_body_awaited = false;
+                return read_state.yield_data(Bytes::new());
+            }
+
             let room = read_state.decoder.read_room();
             let read = self.poll_fill(read_state, room, cx);
             read_state.is_body_awaited = read.is_pending();
@@ -136,6 +147,16 @@ impl Wire {
                 }
             }
         }
+    }
+}
+
+impl ReadState {
+    /// Returns a frame with this data, and announces the end of the body.
+    fn yield_data(&mut self, data: Bytes) -> FramePoll {
+        if self.decoder.is_done() {
+            self.wake();
+        }
+        Poll::Ready(Some(Ok(Frame::data(data))))
     }
 }
 
@@ -164,12 +185,18 @@ impl Drop for RequestBytes {
     }
 }
 
+impl SpliceBody for RequestBytes {
+    fn poll_spliced(&mut self, pipe: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        self.wire.poll_body(self.request_number, pipe, cx)
+    }
+}
+
 impl Body for RequestBytes {
     type Data = Bytes;
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        self.wire.poll_body(self.request_number, cx)
+        self.get_mut().poll_spliced(None, cx)
     }
 
     fn is_end_stream(&self) -> bool {

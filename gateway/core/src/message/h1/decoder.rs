@@ -1,5 +1,7 @@
 //! Decodes message bodies (RFC 9112, sections 6 and 7).
 
+use std::io;
+
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
@@ -7,8 +9,10 @@ use super::{
     ParseError, buffers,
     chunk::{ChunkParser, Step},
     fields,
+    io::Io,
     lines::Lines,
 };
+use crate::support::socket::pipe::{Pipe, SPLICED_BYTES_MIN, Splice};
 
 /// The maximum number of trailer lines.
 const TRAILERS_MAX: usize = 100;
@@ -132,6 +136,41 @@ impl Decoder {
             Self::Chunked(chunked) => chunked.decode(buf),
         }
     }
+
+    /// After [`Decoded::More`], moves a large part of the body from a plain socket into the pipe.
+    /// Returns the number of bytes. After 0, the caller must read as usual.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection has failed.
+    pub fn splice(&mut self, io: &mut Io, pipe: Option<&mut Pipe>) -> io::Result<usize> {
+        let Some(pipe) = pipe else { return Ok(0) };
+        let Io::Tcp(socket) = io else { return Ok(0) };
+        let mut fill = |remaining: &mut u64| -> io::Result<usize> {
+            let bytes_max = usize::try_from(*remaining).unwrap_or(usize::MAX);
+            if bytes_max < SPLICED_BYTES_MIN {
+                return Ok(0);
+            }
+            let bytes = socket.fill_pipe(pipe, bytes_max)?;
+            *remaining -= bytes as u64;
+            Ok(bytes)
+        };
+        match self {
+            Self::Length(remaining) => fill(remaining),
+            Self::Close => {
+                let mut unlimited = u64::MAX;
+                fill(&mut unlimited)
+            }
+            Self::Chunked(chunked) => {
+                let Part::Data(remaining) = &mut chunked.part else {
+                    return Ok(0);
+                };
+                let bytes = fill(remaining)?;
+                chunked.end_data_if_read();
+                Ok(bytes)
+            }
+        }
+    }
 }
 
 /// Removes up to `remaining` bytes from `buf`, and subtracts their number from `remaining`.
@@ -144,6 +183,14 @@ fn take_data(buf: &mut BytesMut, remaining: &mut u64) -> Bytes {
 }
 
 impl Chunked {
+    /// Continues with the next line if all data of a chunk was read.
+    fn end_data_if_read(&mut self) {
+        if self.part == Part::Data(0) {
+            self.part = Part::Line;
+            self.parser.end_data();
+        }
+    }
+
     fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         loop {
             match &mut self.part {
@@ -152,10 +199,7 @@ impl Chunked {
                 _ if buf.is_empty() => return Ok(Decoded::More),
                 Part::Data(remaining) => {
                     let data = take_data(buf, remaining);
-                    if *remaining == 0 {
-                        self.part = Part::Line;
-                        self.parser.end_data();
-                    }
+                    self.end_data_if_read();
                     return Ok(Decoded::Data(data));
                 }
                 Part::Line => {

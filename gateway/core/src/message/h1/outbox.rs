@@ -9,7 +9,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use http_body::{Body, Frame};
+use http_body::Frame;
 use tokio::io::AsyncWrite;
 
 use super::{
@@ -17,7 +17,13 @@ use super::{
     encode::{self, Framing, LAST_CHUNK},
     io::Io,
 };
-use crate::message::body::BodyError;
+use crate::{
+    message::body::{BodyError, SpliceBody},
+    support::socket::{
+        Socket,
+        pipe::{Pipe, Splice},
+    },
+};
 
 /// Body chunks up to this size are copied into the write buffer. Larger chunks are written without
 /// a copy.
@@ -45,6 +51,8 @@ pub struct Outbox {
     /// The data to write first, from `cursor` on: the head, framing, and copies of small chunks.
     out: Vec<u8>,
     cursor: usize,
+    /// The data to write next: a chunk that is in the kernel.
+    pipe: Pipe,
     /// The data to write next: a chunk that was not copied.
     data: Bytes,
     /// The data to write last: the framing that follows `data`.
@@ -71,6 +79,7 @@ impl Outbox {
         Self {
             out,
             cursor: 0,
+            pipe: Pipe::default(),
             data: Bytes::new(),
             data_suffix: b"",
             framing,
@@ -97,7 +106,7 @@ impl Outbox {
         self.is_waiting
     }
 
-    /// Queues a chunk of the body with its framing.
+    /// Queues a chunk of the body with its framing. The chunk is in `data` or in the pipe.
     fn push(&mut self, data: Bytes) -> Result<(), SendError> {
         if self.cursor > 0 {
             // Removes written data. Otherwise the buffer would grow as long as new data arrives.
@@ -105,16 +114,15 @@ impl Outbox {
             self.cursor = 0;
         }
 
+        let length = self.pipe.len() + data.len();
         match &mut self.framing {
             Framing::None => return Ok(()),
             Framing::Length(left) => {
-                *left = left
-                    .checked_sub(data.len() as u64)
-                    .ok_or(SendError::Length)?;
+                *left = left.checked_sub(length as u64).ok_or(SendError::Length)?;
                 self.is_complete = *left == 0;
             }
-            Framing::Chunked if data.is_empty() => return Ok(()),
-            Framing::Chunked => encode::chunk(&mut self.out, data.len()),
+            Framing::Chunked if length == 0 => return Ok(()),
+            Framing::Chunked => encode::chunk(&mut self.out, length),
             Framing::Close => {}
         }
 
@@ -124,7 +132,7 @@ impl Outbox {
             b""
         };
         // A small chunk is copied only if it can join other buffered data.
-        if !self.out.is_empty() && data.len() <= COPIED_BYTES_MAX {
+        if !self.out.is_empty() && self.pipe.is_empty() && data.len() <= COPIED_BYTES_MAX {
             self.out.extend_from_slice(&data);
             self.out.extend_from_slice(data_suffix);
         } else {
@@ -139,7 +147,7 @@ impl Outbox {
         match self.framing {
             Framing::Length(1..) => return Err(SendError::Length),
             // The end of the queued chunk, followed by the last chunk.
-            Framing::Chunked if !self.data.is_empty() => self.data_suffix = b"\r\n0\r\n\r\n",
+            Framing::Chunked if self.has_uncopied_chunk() => self.data_suffix = b"\r\n0\r\n\r\n",
             Framing::Chunked => match trailers {
                 Some(trailers) => encode::trailers(&mut self.out, trailers),
                 None => self.out.extend_from_slice(LAST_CHUNK),
@@ -155,7 +163,7 @@ impl Outbox {
     }
 
     fn has_uncopied_chunk(&self) -> bool {
-        !self.data.is_empty() || !self.data_suffix.is_empty()
+        !self.pipe.is_empty() || !self.data.is_empty() || !self.data_suffix.is_empty()
     }
 
     /// True if the queued data must be written before the body is polled again.
@@ -181,7 +189,7 @@ impl Outbox {
             if count == 0 {
                 return Poll::Ready(Err(SendError::Io(io::ErrorKind::WriteZero.into())));
             }
-            self.advance(count);
+            self.written_bytes += count as u64;
         }
 
         self.out.clear();
@@ -191,10 +199,17 @@ impl Outbox {
         flushed.map_err(SendError::Io)
     }
 
-    /// Writes as much of the queued data as the socket takes in one call.
-    fn poll_write_once(&self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    /// Writes as much of the queued data as the socket takes in one call, and removes it from the
+    /// queue.
+    fn poll_write_once(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if let Io::Tcp(socket) = io
+            && !self.pipe.is_empty()
+        {
+            return self.poll_write_pipe(socket, cx);
+        }
+
         let buffered = &self.out[self.cursor..];
-        if self.has_uncopied_chunk() {
+        let written = if self.has_uncopied_chunk() {
             let slices = [
                 IoSlice::new(buffered),
                 IoSlice::new(&self.data),
@@ -206,13 +221,27 @@ impl Outbox {
             io.poll_write_last(cx, buffered)
         } else {
             Pin::new(io).poll_write(cx, buffered)
-        }
+        };
+        written.map_ok(|count| self.advance(count))
     }
 
-    /// Removes `count` written bytes from the queue.
-    fn advance(&mut self, mut count: usize) {
-        self.written_bytes += count as u64;
+    /// Writes the data that precedes the pipe, or else the data in the pipe.
+    fn poll_write_pipe(
+        &mut self,
+        socket: &mut Socket,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let buffered = &self.out[self.cursor..];
+        if buffered.is_empty() {
+            return socket.poll_drain_pipe(&mut self.pipe, cx);
+        }
+        let written = socket.poll_write_more(cx, buffered);
+        written.map_ok(|count| self.advance(count))
+    }
 
+    /// Removes `written` bytes from the data in memory, and returns their number.
+    fn advance(&mut self, written: usize) -> usize {
+        let mut count = written;
         let from_out = count.min(self.out.len() - self.cursor);
         self.cursor += from_out;
         count -= from_out;
@@ -220,6 +249,7 @@ impl Outbox {
         let from_data = count.min(self.data.len());
         self.data.advance(from_data);
         self.data_suffix = &self.data_suffix[count - from_data..];
+        written
     }
 
     /// Sends the message to its end. When the body has no more data for the moment, the available
@@ -232,8 +262,9 @@ impl Outbox {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), SendError>>
     where
-        B: Body<Data = Bytes, Error = BodyError>,
+        B: SpliceBody,
     {
+        let is_plain = matches!(*io.borrow(), Io::Tcp(_));
         loop {
             if self.must_write() {
                 ready!(self.poll_write(io, cx))?;
@@ -245,13 +276,18 @@ impl Outbox {
                 }
             }
 
-            let Poll::Ready(frame) = body.as_mut().poll_frame(cx) else {
+            let pipe = is_plain.then_some(&mut self.pipe);
+            let Poll::Ready(frame) = body.poll_spliced(pipe, cx) else {
                 ready!(self.poll_write(io, cx))?;
                 return Poll::Pending;
             };
             match frame {
                 None => self.end(None)?,
-                Some(Err(error)) => self.error = Some(SendError::Body(error)),
+                Some(Err(error)) => {
+                    // A limit may have refused the data that is in the pipe.
+                    self.pipe = Pipe::default();
+                    self.error = Some(SendError::Body(error));
+                }
                 Some(Ok(frame)) => {
                     self.push_frame(frame, accepts_trailers)?;
                     if !self.is_complete && body.is_end_stream() {

@@ -3,15 +3,22 @@
 use std::collections::VecDeque;
 
 use http::HeaderValue;
-use http_body::Frame;
+use http_body::{Body, Frame};
 use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream, ReadBuf};
 
 use super::*;
+use crate::message::body::FramePoll;
 
 const HEAD: &str = "head\r\n\r\n";
 
 /// A body with these results of `poll_frame`. `None` is a time without data.
 struct TestBody(VecDeque<Option<Result<Frame<Bytes>, BodyError>>>);
+
+impl SpliceBody for TestBody {
+    fn poll_spliced(&mut self, _: Option<&mut Pipe>, cx: &mut Context<'_>) -> FramePoll {
+        Pin::new(self).poll_frame(cx)
+    }
+}
 
 impl Body for TestBody {
     type Data = Bytes;
