@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
 use gateway_routes::{CompiledConfig, Matched, teams::visible_name};
 use model::{
-    Config, Name, Op, Visibility,
+    Config, Kind, Name, Op, Visibility,
     api::{LossKind, Reroute, Unprotected},
 };
 
@@ -20,8 +20,9 @@ use crate::{
     protection::{
         self, Comparison,
         losses::{self, PAIRS_MAX, View},
+        replacements,
     },
-    warnings,
+    tunings, warnings,
 };
 
 /// The maximum number of example requests for each pair.
@@ -53,11 +54,17 @@ pub fn effects(
 ) -> Effects {
     let [old_compiled, new_compiled] =
         [before, after].map(|config| compiled.with_routes_of(config));
+    // Even a new number can open a gap, if an equal policy has stood in for the edited one.
+    let mut tuned = tunings::find(&compiled.catalog, [before, after], ops);
+    tuned.retain(|&(kind, name)| {
+        kind != Kind::Policy || !replacements::may_have_equal(&compiled.catalog, before, name)
+    });
+    let route_ops = tunings::other_ops(ops, &tuned);
     // A revocation opens nothing, and may be urgent. So it selects no route for the searches.
     let searched = if only_revokes_access(compiled, before, ops) {
         &[]
     } else {
-        ops
+        route_ops.as_slice()
     };
     let old = View::new(&old_compiled, searched);
     let mut new = View::new(&new_compiled, searched);
@@ -74,7 +81,7 @@ pub fn effects(
     let halved = halved_lists::find(&compiled.catalog, [before, after], ops);
     let halved: BTreeSet<String> = halved.into_values().collect();
     effects.warnings.splice(..0, halved);
-    let others = warnings::all_warnings(compiled, &new, ops, gaps, visibility);
+    let others = warnings::all_warnings(compiled, &new, ops, &route_ops, gaps, visibility);
     effects.warnings.extend(others);
     effects
 }

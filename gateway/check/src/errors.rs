@@ -34,7 +34,10 @@ use upstream::{
     connection::transport,
 };
 
-use crate::affected::{Affected, dependent_policies};
+use crate::{
+    affected::{Affected, dependent_policies},
+    tunings,
+};
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
 /// can be too short, a member can have the wrong type, and an upstream can lose HTTP/2.
@@ -158,7 +161,9 @@ fn find_violations(
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
 
-    let affected = Affected::new(PolicyKinds::new(catalog, after), &change.ops, None)
+    let tuned = tunings::find(catalog, [config, after], &change.ops);
+    let route_ops = tunings::other_ops(&change.ops, &tuned);
+    let affected = Affected::new(PolicyKinds::new(catalog, after), &route_ops, None)
         .with_routes_moved_by_teams(config);
     certificates::check(config, &affected, change, &mut violations);
     if input == Input::New {
@@ -166,7 +171,7 @@ fn find_violations(
         certificates::self_signed::check(config, after, change, &mut violations);
     }
     combinations::check(config, &affected, &mut violations);
-    undone_policies::check(config, &affected, &change.ops, &mut violations);
+    undone_policies::check(config, &affected, &route_ops, &mut violations);
     if input != Input::Restored {
         shared_keys::check(catalog, config, after, &change.ops, &mut violations);
         public_issuers::check(config, &affected, &mut violations);
@@ -402,6 +407,9 @@ fn check_routes_of_policies(
     let is_retyped = |name: &Name| {
         changed_policies.contains(name) && policy_type(before, name) != policy_type(after, name)
     };
+    if requirements.is_empty() && !changed_policies.iter().copied().any(is_retyped) {
+        return;
+    }
     for (name, entry) in &after.routes {
         let is_affected = if entry.spec.kubernetes.is_some() {
             // A route from Kubernetes never blocks a requirement: it answers 500 if it does not

@@ -53,6 +53,7 @@ use crate::{
         losses::{self, View},
         replacements::replaces,
     },
+    tunings,
 };
 
 /// The maximum number of losses that a refusal describes. Its flag covers the others too.
@@ -273,7 +274,9 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     let rules = GateRules::new(versions, ops, sender, intent);
     let visibility = sender.visibility();
 
-    let [old, new] = views(versions, ops, &rules);
+    let tuned = tunings::find(&versions[1].catalog, [write.before, write.after], ops);
+    let route_ops = tunings::other_ops(ops, &tuned);
+    let [old, new] = views(versions, &route_ops, &rules);
     let mut losses = Vec::new();
     // Which quota a rule from Kubernetes has is the choice of its namespace.
     let mut policies = Vec::new();
@@ -313,7 +316,7 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     if !has_protections {
         return losses;
     }
-    let ops = select_searched_ops([&old, &new], ops);
+    let ops = select_searched_ops([&old, &new], &route_ops);
     let [old, new] = views(versions, &ops, &rules);
     let mut found = protection::compare(&old, &new, &ops).losses;
     if intent.unprotect.contains(UNCHECKED) {

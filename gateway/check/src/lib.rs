@@ -11,6 +11,7 @@
 //! | `errors` | what makes a change invalid |
 //! | `search` | a request that some matches take, and others don't |
 //! | `affected` | the routes that a change concerns |
+//! | `tunings` | the edits that concern no route |
 
 #![warn(clippy::too_many_lines)]
 
@@ -20,6 +21,7 @@ mod errors;
 mod gate;
 mod protection;
 mod search;
+mod tunings;
 mod warnings;
 
 pub use effects::{Effects, effects, reroutes, reroutes_since};

@@ -35,14 +35,16 @@ pub fn warnings(installed: &CompiledConfig, after: &Config, ops: &[Op]) -> Vec<S
     let compiled = installed.with_routes_of(after);
     let view = View::new(&compiled, ops);
     let gaps = view.find_gaps(&view.select(ops));
-    all_warnings(installed, &view, ops, gaps, &Visibility::ALL)
+    all_warnings(installed, &view, ops, ops, gaps, &Visibility::ALL)
 }
 
 /// Returns the warnings about `gaps`, and all others, without the names of hidden objects.
+/// `route_ops` are the `ops` that can change what a check of routes finds.
 pub(crate) fn all_warnings(
     installed: &CompiledConfig,
     view: &View<'_>,
     ops: &[Op],
+    route_ops: &[Op],
     gaps: Vec<Unprotected>,
     visibility: &Visibility,
 ) -> Vec<String> {
@@ -59,7 +61,7 @@ pub(crate) fn all_warnings(
     let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
     warnings.extend(lost.into_iter().map(|(_, warning)| warning));
 
-    warnings.extend(policy_warnings(installed, view, ops, &changed));
+    warnings.extend(policy_warnings(installed, view, ops, route_ops, &changed));
     if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
         warnings.extend(lost_host_warnings(installed, after));
     }
@@ -72,7 +74,8 @@ pub(crate) fn all_warnings(
         installed.limits.body_bytes_max,
     );
     warnings.extend(capped(cancelled));
-    warnings.extend(capped(target_hosts::warnings(after, &changed, visibility)));
+    let edited: Changed<'_> = route_ops.iter().map(Op::target).collect();
+    warnings.extend(capped(target_hosts::warnings(after, &edited, visibility)));
     let unfit = client_certificates::warnings(after, &changed, visibility);
     warnings.extend(capped(unfit));
     warnings.extend(unused_host_prefix_warnings(after, &changed));
@@ -86,6 +89,7 @@ fn policy_warnings(
     installed: &CompiledConfig,
     view: &View<'_>,
     ops: &[Op],
+    route_ops: &[Op],
     changed: &Changed<'_>,
 ) -> BTreeSet<String> {
     let affected = &view.affected;
@@ -96,10 +100,10 @@ fn policy_warnings(
     warnings.extend(expressions::warnings(&installed.catalog, after, ops));
 
     warnings.extend(capped(combinations::closed_routes(affected, changed)));
-    warnings.extend(capped(undone_policies::warnings(affected, ops)));
+    warnings.extend(capped(undone_policies::warnings(affected, route_ops)));
     warnings.extend(capped(idle_caches::warnings(affected)));
     warnings.extend(capped(needs::missing_facts(affected, installed)));
-    warnings.extend(capped(needs::missing_http2(affected, ops)));
+    warnings.extend(capped(needs::missing_http2(affected, route_ops)));
     warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
     warnings.extend(capped(idle_policies::warnings(affected)));
     warnings.extend(capped(bypassed_rules::warnings(affected)));

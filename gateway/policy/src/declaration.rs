@@ -13,7 +13,7 @@ use crate::caller::CallerFact;
 
 /// Members of a body, each by the names that lead to it. A policy undoes the removal of a member if
 /// it moves that member first.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BodyMembers {
     /// The members that the policy removes or masks at this position.
     pub hidden: Vec<Vec<String>>,
@@ -31,7 +31,7 @@ pub struct BodyMembers {
 /// A change is *personal* if it may differ between clients, so that a shared cache must not serve
 /// its result to others. With the default, all changes of the policy count as personal. See
 /// [`complete`](Self::complete).
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Declaration {
     /// True if the other fields cover everything by which the policy's changes differ between
     /// clients. Otherwise the chain compares each request before and after the policy, and an
@@ -164,7 +164,7 @@ pub struct Declaration {
 }
 
 /// The responses that a limit counts as failures.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CountedFailures {
     /// The gateway's own refusals with these reasons.
     pub reasons: Vec<Reason>,

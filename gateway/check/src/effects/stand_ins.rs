@@ -110,7 +110,10 @@ fn route_in(config: &CompiledConfig, request: &RecentRequest) -> Option<Name> {
 fn changed_conditions(before: &Config, after: &Config, names: &MatchedNames) -> Vec<Match> {
     let mut conditions = Vec::new();
     for (config, other) in [(before, after), (after, before)] {
-        for (name, route) in &config.routes {
+        for name in before.routes.diff(&after.routes).map(|diff| diff.name()) {
+            let Some(route) = config.routes.get(name) else {
+                continue;
+            };
             let is_unchanged = other.routes.get(name).is_some_and(|other| {
                 other.spec.matches == route.spec.matches && other.spec.hosts == route.spec.hosts
             });

@@ -607,3 +607,21 @@ fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
     let lost = effects(&before, &document("*.t/a/b", &["b.t"], "keys"), &[]).unprotected;
     assert!(lost.iter().all(|loss| loss.kind != LossKind::Unknown));
 }
+
+#[test]
+fn a_new_number_opens_a_gap_if_an_equal_limit_has_stood_in() {
+    let limit = |requests: u32| json!({"type": "rate-limit", "by": "address", "limit": {"requests": requests, "per": "1s"}});
+    let document = |requests: u32| {
+        let on_host = json!({"hosts": ["a"], "policies": ["twin"], "respond": {"status": 200}});
+        json!({
+            "policies": {"limit": limit(requests), "twin": limit(9)},
+            "routes": {"login": route("/login", &["limit"]), "site": on_host},
+        })
+    };
+    let found = unprotected(&document(9), &document(5));
+    assert!(found.concat().starts_with("login site limit "), "{found:?}");
+    assert_eq!(
+        unprotected(&document(5), &document(4)),
+        Vec::<String>::new()
+    );
+}

@@ -37,6 +37,33 @@ pub(crate) fn replaces(new_view: &View<'_>, new: &Name, old_view: &View<'_>, old
             && members(new_view, new).iter().all(replaces_member))
 }
 
+/// False if no other policy replaces this one or is replaced by it, because each has another type,
+/// or another value in a field that [`is_as_strict`] needs to be equal.
+pub(crate) fn may_have_equal(catalog: &Catalog, config: &Config, name: &Name) -> bool {
+    let Some(own) = config.policies.get(name).map(|entry| &entry.spec) else {
+        return false;
+    };
+    let Some(schema) = catalog.schema(&own.kind) else {
+        return true;
+    };
+    let mut settings = Vec::from_iter(&own.body);
+    settings.retain(|(field, value)| {
+        schema.access_list(field, value).is_none() && !schema.is_default(field, value)
+    });
+
+    let has_same_settings = |other: &Policy| {
+        settings.iter().all(|&(field, value)| {
+            let theirs = other.body.get(field);
+            theirs.is_some_and(|theirs| {
+                theirs == value || schema.access_list(field, theirs).is_some()
+            })
+        })
+    };
+    config.policies.iter().any(|(other, entry)| {
+        other != name && entry.spec.kind == own.kind && has_same_settings(&entry.spec)
+    })
+}
+
 /// True if both views share their policies, and the address lists that these use.
 fn has_same_policies(new_view: &View<'_>, old_view: &View<'_>) -> bool {
     let new = &new_view.compiled.config;

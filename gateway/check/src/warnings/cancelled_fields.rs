@@ -24,11 +24,7 @@ pub(crate) fn warnings(
 ) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = http_fields_for_tcp(config, changed);
-    let has_sticky_upstream = config
-        .upstreams
-        .values()
-        .any(|entry| entry.spec.sticky.is_some());
-    if has_sticky_upstream {
+    if may_break_sessions(config, changed) {
         warnings.extend(broken_sessions(config, changed, visibility));
     }
     if let Some(node_limit) = body_bytes_max {
@@ -124,6 +120,17 @@ fn http_only_fields(spec: &Upstream) -> Vec<(&'static str, &'static str)> {
         fields.push(("token", "delete it"));
     }
     fields
+}
+
+/// False if no changed route has a sticky upstream, and no changed upstream can be beside one.
+fn may_break_sessions(config: &Config, changed: &Changed<'_>) -> bool {
+    let is_sticky = |upstream: &Name| sticky_config(config, upstream).is_some();
+    if changed.iter().any(|(kind, _)| *kind == Kind::Upstream) {
+        return config.upstreams.keys().any(is_sticky);
+    }
+    let names = changed.iter().filter(|(kind, _)| *kind == Kind::Route);
+    let mut routes = names.filter_map(|(_, name)| config.routes.get(*name));
+    routes.any(|entry| entry.spec.forwards_to().any(is_sticky))
 }
 
 /// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's
