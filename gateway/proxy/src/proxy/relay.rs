@@ -1,5 +1,6 @@
 //! Copies bytes in both directions, for TCP routes and tunnels. Each direction is closed
-//! separately, and data is only read as fast as the receiver accepts it.
+//! separately, and data is only read as fast as the receiver accepts it. Between plain sockets,
+//! large data is spliced (docs/design/http.md#splicing).
 
 use std::{
     cell::RefCell,
@@ -9,9 +10,15 @@ use std::{
 };
 
 use gateway_core::{
-    message::h1::io::Duplex,
+    message::{
+        h1::io::{Duplex, WithFirstBytes},
+        http2::TunnelStream,
+    },
     observe::metrics::End,
-    support::timer::{self, CoarseInstant},
+    support::{
+        socket::pipe::{Pipe, SPLICED_BYTES_MIN, Splice},
+        timer::{self, CoarseInstant},
+    },
 };
 use socket2::SockRef;
 use tokio::{io::ReadBuf, net::TcpStream};
@@ -20,7 +27,7 @@ use crate::proxy::services::Services;
 
 /// The size of the read buffer. The worker has one for all connections, so a connection needs
 /// memory only for data that the receiver has not accepted yet.
-const BUFFER_BYTES: usize = 32 * 1024;
+const BUFFER_BYTES: usize = SPLICED_BYTES_MIN;
 /// The maximum number of reads from one side before other tasks may run.
 const ROUNDS_MAX: usize = 16;
 /// The idle timeout for a half-closed connection, unless the regular one is shorter. Many programs
@@ -33,8 +40,14 @@ thread_local! {
 
 /// The connection to the client or to the target.
 pub(crate) trait Side: Duplex {
-    /// Makes closing reset the connection.
+    /// Makes closing reset the connection. A side of a tunnel resets itself if it is dropped
+    /// without a shutdown.
     fn reset_on_close(&self) {}
+
+    /// Returns the socket if it carries the data unchanged. It then does so until the end.
+    fn plain_socket(&mut self) -> Option<&mut dyn Splice> {
+        None
+    }
 }
 
 impl Side for TcpStream {
@@ -42,10 +55,26 @@ impl Side for TcpStream {
         // A failure is harmless.
         let _ = SockRef::from(self).set_linger(Some(Duration::ZERO));
     }
+
+    fn plain_socket(&mut self) -> Option<&mut dyn Splice> {
+        Some(self)
+    }
 }
 
-/// A side of a tunnel resets itself if it is dropped without a shutdown.
-impl Side for &mut (dyn Duplex + '_) {}
+impl Side for WithFirstBytes {
+    fn plain_socket(&mut self) -> Option<&mut dyn Splice> {
+        let socket = self.socket()?;
+        Some(socket)
+    }
+}
+
+impl Side for TunnelStream {}
+
+impl Side for &mut (dyn Side + '_) {
+    fn plain_socket(&mut self) -> Option<&mut dyn Splice> {
+        (**self).plain_socket()
+    }
+}
 
 /// A direction of the connection.
 #[derive(Debug, Default)]
@@ -54,9 +83,14 @@ struct Direction {
     pending: Vec<u8>,
     /// How much of `pending` is already written.
     pending_offset: usize,
+    /// Spliced data that the receiver has not accepted yet.
+    pipe: Pipe,
     bytes_read: u64,
-    /// The total number of bytes written from `pending`. It shows progress while nothing is read.
+    /// The total number of bytes written from `pending` and `pipe`. It shows progress while nothing
+    /// is read.
     written_total: u64,
+    /// True if the last read was large. Small messages need fewer system calls without a pipe.
+    is_receiving_much: bool,
     /// True while the receiver does not accept the data, or the end of the data.
     is_blocked: bool,
     /// True if the sender has closed its direction.
@@ -107,7 +141,32 @@ impl Direction {
         }
         self.pending = Vec::new();
         self.pending_offset = 0;
+
+        while !self.pipe.is_empty() {
+            let socket = to.plain_socket().ok_or(FailedSide::Receiver)?;
+            match ready!(socket.poll_drain_pipe(&mut self.pipe, cx)) {
+                Ok(count @ 1..) => self.written_total += count as u64,
+                _ => return Poll::Ready(Err(FailedSide::Receiver)),
+            }
+        }
         Poll::Ready(Ok(()))
+    }
+
+    /// Moves available data into the pipe, if that saves work. Returns the number of bytes.
+    fn fill_pipe<S: Side>(&mut self, from: &mut S, to: &mut S) -> Result<usize, FailedSide> {
+        if self.is_receiving_much
+            && to.plain_socket().is_some()
+            && let Some(socket) = from.plain_socket()
+        {
+            let filled = socket.fill_pipe(&mut self.pipe, usize::MAX);
+            return filled.map_err(|_| FailedSide::Sender);
+        }
+        Ok(0)
+    }
+
+    fn record_read(&mut self, bytes: usize) {
+        self.bytes_read += bytes as u64;
+        self.is_receiving_much = bytes >= SPLICED_BYTES_MIN;
     }
 
     /// Copies available data. Ready when this direction is closed.
@@ -138,13 +197,19 @@ impl Direction {
             ready!(Pin::new(&mut *to).poll_flush(cx)).map_err(|_| FailedSide::Receiver)?;
             self.is_blocked = false;
 
+            let spliced_bytes = self.fill_pipe(from, to)?;
+            if spliced_bytes > 0 {
+                self.record_read(spliced_bytes);
+                continue;
+            }
+
             let mut read = ReadBuf::new(buffer);
             if ready!(Pin::new(&mut *from).poll_read(cx, &mut read)).is_err() {
                 return Poll::Ready(Err(FailedSide::Sender));
             }
 
             let read = read.filled();
-            self.bytes_read += read.len() as u64;
+            self.record_read(read.len());
             self.sender_closed = read.is_empty();
             if read.is_empty() {
                 continue;

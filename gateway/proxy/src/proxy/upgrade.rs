@@ -8,7 +8,7 @@ use gateway_core::{
     message::{
         body::ResponseBody,
         error::X_REQUEST_ID,
-        h1::io::{Duplex, Io, WithFirstBytes},
+        h1::io::{Io, WithFirstBytes},
         headers,
         websocket::{Key, UPGRADE},
     },
@@ -23,7 +23,7 @@ use upstream::{
 
 use crate::proxy::{
     owned_streams::OwnedStream,
-    relay::{Preamble, Relay},
+    relay::{Preamble, Relay, Side},
     services::Services,
 };
 
@@ -134,7 +134,7 @@ pub(crate) struct Tunnel {
 impl Tunnel {
     /// Copies bytes in both directions, until both sides have ended. A half-closed or blocked
     /// tunnel also ends after `stall_timeout` without data.
-    pub(crate) async fn run(self, services: &Services, mut client: impl Duplex) {
+    pub(crate) async fn run(self, services: &Services, mut client: impl Side) {
         services.metrics.tunnels.add(1);
         let Self {
             mut target,
@@ -153,7 +153,7 @@ impl Tunnel {
                 None => std::future::pending().await,
             }
         };
-        let mut relay = Relay::<&mut dyn Duplex>::new(
+        let mut relay = Relay::<&mut dyn Side>::new(
             &mut client,
             &mut target,
             Preamble::default(),

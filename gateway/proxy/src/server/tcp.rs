@@ -21,7 +21,7 @@
 //! only some nodes.
 //!
 //! Routing by host may refuse TLS 1.1 and older, and can't read the encrypted name of ECH. STARTTLS
-//! needs a separate listener. The gateway copies data through its own buffer, without `splice(2)`.
+//! needs a separate listener.
 //!
 //! If a route can't connect to any target, the node logs a warning, at most once in 10 s for each
 //! reason.

@@ -181,6 +181,14 @@ impl WithFirstBytes {
         stream
     }
 
+    /// Returns the socket if it is plain, once the first bytes were read.
+    pub fn socket(&mut self) -> Option<&mut Socket> {
+        match &mut self.io {
+            Io::Tcp(socket) if self.first.is_empty() => Some(socket),
+            Io::Tcp(_) | Io::Layered(_) => None,
+        }
+    }
+
     /// Returns the buffer to the pool when it is empty.
     fn release_buffer(&mut self) {
         if self.first.is_empty() {

@@ -11,7 +11,11 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::support::{Client, TestGateway, settings, start, wait_until, with_timeout};
+use crate::support::{
+    Client, TestGateway, settings, start,
+    tcp::{Tcp, with_listener},
+    wait_until, with_timeout,
+};
 
 /// The size of a large body.
 const BYTES: usize = 4 << 20;
@@ -268,4 +272,48 @@ async fn bodies_that_a_tap_copies_are_not_spliced() {
     pass(&mut client, &mut target, &large()).await;
     download(&mut client, &mut target).await;
     assert_eq!(spliced_bytes(&rig.gateway), 0.0);
+}
+
+/// Checks that large data is spliced in each direction, and that a half-close arrives after it.
+async fn assert_relays(gateway: &TestGateway, mut client: Client, mut target: Client) {
+    let data = large();
+    pass(&mut client, &mut target, &data).await;
+    client.0.get_mut().shutdown().await.unwrap();
+    assert_eq!(target.rest().await, "");
+    let upwards = spliced_bytes(gateway);
+    assert!(upwards > 0.0);
+
+    pass(&mut target, &mut client, &data).await;
+    drop(target);
+    assert_eq!(client.rest().await, "");
+    assert!(spliced_bytes(gateway) > upwards);
+}
+
+#[tokio::test]
+async fn a_tcp_route_splices_and_counts_both_directions() {
+    let rig = Rig::start(with_listener(|_| {}), json!({})).await;
+    let gateway = &rig.gateway;
+    let route = json!({"listeners": ["one"], "upstream": "u"});
+    gateway.put(&[(Kind::TcpRoute, "t", route)]).await;
+    let client = Client::connect(gateway.tcp("one")).await;
+    assert_relays(gateway, client, rig.accept().await).await;
+
+    wait_until(|| gateway.ended_connections("closed") == 1.0).await;
+    for direction in ["in", "out"] {
+        let name = format!("phalanx_tcp_bytes_total{{direction=\"{direction}\"}}");
+        assert_eq!(gateway.metric(&name), Some(BYTES as f64));
+    }
+}
+
+#[tokio::test]
+async fn a_tunnel_splices_after_the_bytes_that_came_with_the_response() {
+    let rig = Rig::plain().await;
+    let upgrade = "Connection: upgrade\r\nUpgrade: tcp\r\n\r\n";
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}");
+    let (mut client, mut target) = rig.request(&request).await;
+    let response = format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}first");
+    target.write(response).await;
+    client.head().await;
+    client.exact("first").await;
+    assert_relays(&rig.gateway, client, target).await;
 }
