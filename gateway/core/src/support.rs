@@ -12,6 +12,7 @@ pub mod helper;
 pub mod limits;
 mod machine;
 pub mod memory;
+pub mod pages;
 pub mod rate_limits;
 pub mod request_budget;
 pub mod socket;

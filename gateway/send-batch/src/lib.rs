@@ -1,5 +1,5 @@
 //! Sends on many sockets at once: with one system call of io_uring, or else with a loop of `send`
-//! (docs/design/http.md#batched-sends).
+//! (docs/design/http.md#batched-sends). [`pages`] has the memory that is sent without a copy.
 //!
 //! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no
 //! buffer, and nothing has to be cancelled. A slow client holds no shared memory. If a ring fails,
@@ -22,6 +22,8 @@
 //!
 //! Why not tokio-uring, monoio or compio: `h2` and rustls would need adapters for their sockets
 //! with owned buffers.
+
+pub mod pages;
 
 use std::{
     fmt,

@@ -27,14 +27,17 @@ use policy::{
         encoded::Form,
         header_map::{self, AppendLine},
     },
+    support::pages::{self, PAGED_BYTES_MIN},
 };
 
 pub(crate) use self::reader::Reader;
 
-/// The maximum size of a part, in bytes.
+/// The maximum size of a part on the heap, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
 /// Parts are merged if their average size is below this, to reduce the per-part overhead.
 const PART_BYTES_MIN: usize = 4 * 1024;
+/// A long body moves to pages in steps of this size, so that no step stalls the worker.
+const PAGED_PART_BYTES: usize = 1 << 20;
 /// How many bytes the target may be ahead of the slowest reader of a body that is not stored.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
@@ -69,6 +72,8 @@ struct PartialBody {
     parts: VecDeque<Part>,
     /// The number of bytes that have arrived.
     length: u64,
+    /// The offset of the first part that may still move to pages.
+    unpaged_start: u64,
     trailers: Option<HeaderMap>,
     /// Set when no more parts arrive.
     end: Option<End>,
@@ -128,6 +133,24 @@ impl PartialBody {
         }
     }
 
+    /// Joins the latest parts in pages, which sockets send without a copy, if they have at least
+    /// `bytes_min` bytes.
+    fn move_to_pages(&mut self, bytes_min: usize) {
+        let start = self.unpaged_start;
+        if self.unstorable.is_some() || self.length - start < bytes_min as u64 {
+            return;
+        }
+        self.unpaged_start = self.length;
+
+        let first = self.parts.partition_point(|(offset, _)| *offset < start);
+        let latest = self.parts.range(first..);
+        let slices: Vec<&[u8]> = latest.map(|(_, part)| &part[..]).collect();
+        if let Some(joined) = pages::copy(&slices) {
+            self.parts.truncate(first);
+            self.parts.push_back((start, joined));
+        }
+    }
+
     /// Drops the parts that all readers have read. Call this only for a body that is not stored.
     /// Returns the bytes that the slowest reader has yet to read, or `None` without readers.
     fn drop_read_parts(&mut self) -> Option<u64> {
@@ -172,7 +195,7 @@ impl Content {
         self.length().unwrap_or(0) + self.encoded.bytes()
     }
 
-    /// Returns the whole body if it is complete, and has only one part and no trailers.
+    /// Returns the whole body if it is complete, and has only one small part and no trailers.
     fn as_single_part(&self) -> Option<Bytes> {
         let complete = self.complete.get()?;
         if complete.trailers.is_some() {
@@ -180,7 +203,8 @@ impl Content {
         }
         match &*complete.parts {
             [] => Some(Bytes::new()),
-            [(_, part)] => Some(part.clone()),
+            // A large body needs a reader, which keeps it charged to the memory budget.
+            [(_, part)] if part.len() <= PART_BYTES_MAX => Some(part.clone()),
             _ => None,
         }
     }
@@ -263,6 +287,7 @@ impl Content {
             return Err(reason);
         }
 
+        arriving.move_to_pages(PAGED_BYTES_MIN);
         let parts = merge_small_parts(std::mem::take(&mut arriving.parts));
         let trailers = arriving.trailers.take();
         let complete = Complete {
@@ -298,6 +323,7 @@ impl Content {
             let start = arriving.length;
             arriving.parts.push_back((start, part));
             arriving.length += length as u64;
+            arriving.move_to_pages(PAGED_PART_BYTES);
             arriving.wake_readers();
             arriving.unstorable
         };

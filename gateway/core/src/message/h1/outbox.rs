@@ -51,7 +51,7 @@ pub struct Outbox {
     /// The data to write first, from `cursor` on: the head, framing, and copies of small chunks.
     out: Vec<u8>,
     cursor: usize,
-    /// The data to write next: a chunk that is in the kernel.
+    /// The data to write next: a chunk that is in the kernel, or the beginning of `data`.
     pipe: Pipe,
     /// The data to write next: a chunk that was not copied.
     data: Bytes,
@@ -202,10 +202,11 @@ impl Outbox {
     /// Writes as much of the queued data as the socket takes in one call, and removes it from the
     /// queue.
     fn poll_write_once(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if let Io::Tcp(socket) = io
-            && !self.pipe.is_empty()
-        {
-            return self.poll_write_pipe(socket, cx);
+        if let Io::Tcp(socket) = io {
+            self.pipe.fill_from_pages(&mut self.data);
+            if !self.pipe.is_empty() {
+                return self.poll_write_pipe(socket, cx);
+            }
         }
 
         let buffered = &self.out[self.cursor..];

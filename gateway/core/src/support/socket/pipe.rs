@@ -17,16 +17,21 @@ use std::{
     time::Duration,
 };
 
+use bytes::{Buf, Bytes};
 use rustix::{
     io::Errno,
     pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice},
 };
+use send_batch::pages::PageSlice;
 use tokio::{io::Interest, net::TcpStream};
 
 use crate::support::timer::{self, CoarseInstant};
 
 /// Less data than this is cheaper to copy.
 pub const SPLICED_BYTES_MIN: usize = 32 * 1024;
+/// Data in memory is copied up to this size. So the chunks of targets need no lock to tell that
+/// they are not in pages.
+const COPIED_BYTES_MAX: usize = 64 * 1024;
 /// The capacity of a pipe. A larger one saves little more.
 const PIPE_BYTES: usize = 256 * 1024;
 /// The maximum number of pipes in a process. They take half of the default `pipe-user-pages-soft`,
@@ -147,6 +152,20 @@ impl Pipe {
     /// True if the pipe has no data.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
+    }
+
+    /// Moves the beginning of `data` into the pipe, if the pipe is empty and the data is in
+    /// [pages](crate::support::pages).
+    #[inline]
+    pub(crate) fn fill_from_pages(&mut self, data: &mut Bytes) {
+        if data.len() > COPIED_BYTES_MAX
+            && self.is_empty()
+            && let Some(pages) = PageSlice::find(&data[..])
+        {
+            // After a failure, the data is copied.
+            let lent = self.fill(|writer| pages.lend_to(writer.as_fd()));
+            data.advance(lent.unwrap_or(0));
+        }
     }
 
     /// Lets `write` fill the empty pipe. Returns the number of bytes, which is 0 if no descriptors

@@ -14,7 +14,10 @@ use std::{
 
 use ahash::RandomState;
 use bytes::Bytes;
-use gateway_core::{message::error::ErrorResponse, support::helper};
+use gateway_core::{
+    message::error::ErrorResponse,
+    support::{helper, pages},
+};
 use gateway_routes::site::{Encoding, SiteFile};
 use model::files::{Contents, Digest, Holder, ListError, ReadError};
 use moka::sync::Cache;
@@ -65,12 +68,13 @@ pub(super) fn is_memory_short() -> bool {
 }
 
 /// The bytes of an entry, which count towards [`LOADED_BYTES`] until they are freed.
-struct Counted(Arc<[u8]>);
+struct Counted(Bytes);
 
 impl Counted {
     fn bytes(data: Arc<[u8]>) -> Bytes {
         LOADED_BYTES.fetch_add(data.len(), Relaxed);
-        Bytes::from_owner(Self(data))
+        let stored = pages::copy(&[&data[..]]).unwrap_or_else(|| Bytes::from_owner(data));
+        Bytes::from_owner(Self(stored))
     }
 }
 

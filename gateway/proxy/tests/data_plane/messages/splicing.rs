@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gateway_proxy::{AccessLog, Destination, Settings};
-use model::{Kind, api::TapFilter};
+use model::{Config, Kind, api::TapFilter};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -12,9 +12,9 @@ use tokio::{
 };
 
 use crate::support::{
-    Client, TestGateway, settings, start,
+    Client, TestGateway, settings, start, start_config,
     tcp::{Tcp, with_listener},
-    wait_until, with_timeout,
+    wait_until, with, with_timeout,
 };
 
 /// The size of a large body.
@@ -316,4 +316,47 @@ async fn a_tunnel_splices_after_the_bytes_that_came_with_the_response() {
     client.head().await;
     client.exact("first").await;
     assert_relays(&rig.gateway, client, target).await;
+}
+
+/// Checks that the gateway itself has the large body, and splices all of it and a range.
+async fn assert_stored_body_is_spliced(gateway: &TestGateway) {
+    let body = large();
+    let mut client = gateway.client().await;
+    for (range, expected) in [
+        ("", &body[..]),
+        ("Range: bytes=5-1000004\r\n", &body[5..1_000_005]),
+    ] {
+        let before = spliced_bytes(gateway);
+        let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{range}\r\n");
+        client.write(request).await;
+        assert!(client.response().await.body == expected, "{range}");
+        wait_until(|| spliced_bytes(gateway) - before > (expected.len() / 2) as f64).await;
+    }
+}
+
+#[tokio::test]
+async fn the_cache_stores_a_large_body_and_splices_its_hits() {
+    let rig = Rig::plain().await;
+    let route = json!({"upstream": "u", "policies": ["p"]});
+    let objects = [
+        (Kind::Policy, "p", json!({"type": "cache", "ttl": "1h"})),
+        (Kind::Route, "r", route),
+    ];
+    rig.gateway.put(&objects).await;
+    let (mut client, mut target) = rig.request(GET).await;
+    download(&mut client, &mut target).await;
+    assert_stored_body_is_spliced(&rig.gateway).await;
+}
+
+#[tokio::test]
+async fn a_large_file_of_a_site_is_spliced() {
+    let mut config = Config::default();
+    let body = large();
+    let site = testkit::site(&mut config, "s", json!({}), &[("index.html", &body[..])]);
+    let objects = [
+        (Kind::Site, "s", site),
+        (Kind::Route, "r", json!({"site": "s"})),
+    ];
+    let gateway = start_config(settings(), with(&config, &objects));
+    assert_stored_body_is_spliced(&gateway).await;
 }

@@ -158,6 +158,8 @@ fn parts_of_any_size_are_joined() {
         vec![1, PART_BYTES_MAX, 3],
         vec![],
         vec![7],
+        vec![PAGED_BYTES_MIN],
+        vec![3, PAGED_PART_BYTES, PAGED_BYTES_MIN, 1],
     ] {
         let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
         let content = Content::arriving(None);
