@@ -1,11 +1,14 @@
 //! TLS certificates that the gateway presents to clients.
 
+mod hosts;
+
 use std::{collections::BTreeSet, iter, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::hosts::{DEFAULT_HOST, dns_names};
 use crate::{Name, defaults::is_default, redacted::Secret, upstream::TlsVersion};
 
 /// The maximum number of hosts of a certificate.

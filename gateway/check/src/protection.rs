@@ -32,7 +32,7 @@ use self::{
     losses::{Selection, View},
     moves::Moves,
 };
-use crate::search::Search;
+use crate::{errors::certificates::hosts::may_change_mtls, search::Search};
 
 /// The result of comparing two versions of a config.
 pub(crate) struct Comparison {
@@ -47,7 +47,10 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
     let moves = Moves::new(old, new);
     let mut selection = new.select(ops);
     let mut others = moves.heirs();
-    if new.mtls.is_some() && ops.iter().any(|op| op.kind() == Kind::Certificate) {
+    if new.mtls.is_some()
+        && ops.iter().any(|op| op.kind() == Kind::Certificate)
+        && may_change_mtls(&old.compiled.config, &new.compiled.config)
+    {
         others.extend(new.compiled.config.routes.keys());
     }
     others.retain(|name| selection.insert((Kind::Route, name)));

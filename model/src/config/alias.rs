@@ -6,7 +6,7 @@ use imbl::OrdMap;
 
 use crate::{Config, Consumer, Entry, Name, Objects, Owner, owner::team_prefix};
 
-/// The names of objects by their aliases.
+/// The names of objects by their aliases, or of certificates by their hosts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Aliases(OrdMap<Arc<str>, Vec<Name>>);
 
@@ -35,6 +35,16 @@ impl Aliases {
     /// Returns the names of the objects with this alias. In a valid config, there is at most one.
     pub(crate) fn holders(&self, alias: &str) -> &[Name] {
         self.0.get(alias).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the stored copy of an alias.
+    pub(super) fn find(&self, alias: &str) -> Option<&str> {
+        let (stored, _) = self.0.get_key_value::<str>(alias)?;
+        Some(&**stored)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|alias| &**alias)
     }
 }
 

@@ -17,7 +17,11 @@ use gateway_core::{
     tls::{certificate, chain::ChainInfo, client::find_lost_crl, strict, tickets::Tickets},
 };
 use gateway_routes::route::PolicyKinds;
-use model::{Certificate, Change, Config, Kind, Name, Op, certificate::ClientAuth, objects::Diff};
+use model::{
+    Certificate, Change, Config, Kind, Name, Op,
+    certificate::{ClientAuth, DEFAULT_HOST},
+    objects::Diff,
+};
 use policy::Catalog;
 
 pub(crate) use self::mtls::has_mtls;
@@ -138,19 +142,15 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
 
 /// Returns a default certificate that is not from Kubernetes.
 fn find_default(config: &Config) -> Option<&Name> {
-    config
-        .certificates
-        .iter()
-        .find(|(name, entry)| entry.spec.default && !name.belongs_to_controller())
-        .map(|(name, _)| name)
+    config.certificate_hosts.certificates(DEFAULT_HOST).first()
 }
 
 /// Returns a certificate that shares a host with `new`, as before a renewal under a new name.
 fn find_predecessor<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
     let certificates = hosts::Hosts::new(config);
-    hosts::served_by(new)
+    new.served_hosts()
         .iter()
-        .find_map(|host| Some(certificates.by_host.get(host)?.first()?.spec))
+        .find_map(|host| Some(certificates.with_pattern(host).first()?.spec))
 }
 
 /// True if the operations put or delete a certificate that is not from Kubernetes.

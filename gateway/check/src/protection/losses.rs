@@ -178,9 +178,7 @@ impl<'p> View<'p> {
             .mtls
             .as_ref()
             .and_then(|hosts| hosts.requiring(other_host));
-        let is_lost = next.is_none_or(|next| {
-            next.name != own.name && !next.authorities.is_subset(&own.authorities)
-        });
+        let is_lost = next.is_none_or(|next| next.name != own.name && !next.trusts_subset_of(&own));
         is_lost.then(|| own.name.clone())
     }
 }

@@ -19,8 +19,11 @@ use super::{
     moved_paths, new_hosts,
     replacements::replaces,
 };
-use crate::search::{
-    Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
+use crate::{
+    errors::certificates::hosts::changed_hosts,
+    search::{
+        Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
+    },
 };
 
 /// The losses in the other spellings of the requests that a search has tried, by their two routes.
@@ -48,8 +51,7 @@ impl<'p> Moves<'p> {
     pub(crate) fn new(old: &'p View<'p>, new: &'p View<'p>) -> Self {
         let before = &old.compiled.config;
         let after = &new.compiled.config;
-        let certificates = old.mtls.iter().chain(&new.mtls);
-        let hosts = certificates.flat_map(|hosts| hosts.by_host.keys().map(String::as_str));
+        let hosts = changed_hosts(before, after).into_iter();
         let mut requirements = before.requirements.diff(&after.requirements);
         let mut moves = Self {
             old,

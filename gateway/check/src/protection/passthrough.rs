@@ -2,7 +2,7 @@
 //! without policies and mTLS. Routes from Kubernetes can't take such a host, so they are left out.
 
 use std::{
-    cell::{LazyCell, OnceCell},
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
 };
 
@@ -17,7 +17,7 @@ use model::{
 
 use super::losses::{self, View};
 use crate::{
-    errors::certificates::hosts::Hosts,
+    errors::certificates::hosts::{Hosts, changed_hosts},
     search::{
         Attempt, Search,
         host_match::HostMatch,
@@ -28,11 +28,9 @@ use crate::{
 
 /// The TCP routes on the TLS listener, and the certificates with which they compete.
 struct TlsListener<'c> {
-    config: &'c Config,
     /// The routes by their host patterns. `*` stands for all hosts.
     routes: BTreeMap<&'c str, &'c Name>,
-    /// Reading them is slow, and few changes need them.
-    certificates: OnceCell<Hosts<'c>>,
+    certificates: Hosts<'c>,
 }
 
 /// Returns an example for each protected route whose TLS connections newly go to a TCP route.
@@ -47,21 +45,29 @@ pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprot
 
     // A route for the remaining hosts is meant for the hosts that never had a certificate.
     let taker = |host: &str| {
-        let has_certificate = || before.certificates().pattern_for(host).is_some();
+        let has_certificate = || before.certificates.pattern_for(host).is_some();
         let (pattern, route) = after.route(host)?;
         (pattern != "*" || has_certificate()).then_some(route)
     };
-    let is_relevant = |op: &Op| matches!(op.kind(), Kind::TcpRoute | Kind::Certificate);
-    if ops.iter().any(is_relevant) {
+    let old_hosts = &old.compiled.config.certificate_hosts;
+    let changes = |kind: Kind| ops.iter().any(|op| op.kind() == kind);
+    // Without a change of TCP routes, they gain a host only if it loses its certificates.
+    let mut certified = BTreeSet::new();
+    if changes(Kind::TcpRoute) {
+        certified.extend(old_hosts.patterns());
+    } else if changes(Kind::Certificate) {
+        certified = changed_hosts(&old.compiled.config, &new.compiled.config);
+        certified.retain(|host| new.compiled.config.certificate_hosts.find(host).is_none());
+    }
+    if changes(Kind::TcpRoute) || !certified.is_empty() {
         let new_taker = |host: &str| taker(host).filter(|_| before.route(host).is_none());
-        let certified = before.certificates().by_host.keys().map(String::as_str);
-        let mut hosts: BTreeSet<&str> = certified.chain(after.routes.keys().copied()).collect();
+        let mut hosts = certified;
+        hosts.extend(after.routes.keys().copied());
         hosts.retain(|host| *host != "*" && new_taker(&example_host(host)).is_some());
 
         // A route for all hosts is no reason to keep each name below a wildcard certificate.
-        let is_named = |host: &str| {
-            before.certificates().by_host.contains_key(host) || old.requires_certificate(host)
-        };
+        let is_named =
+            |host: &str| old_hosts.find(host).is_some() || old.requires_certificate(host);
         for route in old.compiled.routes.values() {
             for own in HostMatch::list(old.compiled, route) {
                 let mut parts = vec![own.clone()];
@@ -190,14 +196,9 @@ impl<'c> TlsListener<'c> {
             }
         }
         Self {
-            config,
             routes,
-            certificates: OnceCell::new(),
+            certificates: Hosts::new(config),
         }
-    }
-
-    fn certificates(&self) -> &Hosts<'c> {
-        self.certificates.get_or_init(|| Hosts::new(self.config))
     }
 
     /// Returns the pattern and the route that take the connections for a host. See
@@ -214,7 +215,7 @@ impl<'c> TlsListener<'c> {
 
         let specificity = |pattern| HostPattern::new(pattern).specificity();
         let wins = self
-            .certificates()
+            .certificates
             .pattern_for(host)
             .is_none_or(|own| pattern != "*" && specificity(pattern) >= specificity(own));
         wins.then_some((pattern, name))

@@ -1,6 +1,6 @@
 //! Finds the routes that rely on the mTLS of a host, but also take hosts without mTLS.
 
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet};
 
 use gateway_core::message::matcher::Head;
 use gateway_routes::Matched;
@@ -22,23 +22,26 @@ pub(crate) fn find(
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let mut losses = Vec::new();
-    let Some(certificates) = &view.mtls else {
+    if view.mtls.is_none() {
         return losses;
-    };
-    let mut mtls_hosts: Vec<&str> = certificates.by_host.keys().map(String::as_str).collect();
-    mtls_hosts.retain(|host| view.requires_certificate(host));
-    let routes = view.compiled.routes.values();
-    let named_hosts: BTreeSet<&str> = routes.flat_map(|route| route.hosts()).collect();
+    }
+    // Only a route with a wildcard or without hosts needs these.
+    let mtls_hosts = LazyCell::new(|| {
+        let hosts = view.compiled.config.certificate_hosts.patterns_with_mtls();
+        Vec::from_iter(hosts.filter(|host| view.requires_certificate(host)))
+    });
+    let named_hosts = LazyCell::new(|| {
+        let routes = view.compiled.routes.values();
+        routes
+            .flat_map(|route| route.hosts())
+            .collect::<BTreeSet<&str>>()
+    });
 
     for host_matches in view
         .host_matches(selection)
         .chunk_by(|a, b| a.route.name == b.route.name)
     {
         let route = host_matches[0].route;
-        // A host that other routes name does not rely on this one.
-        let mut hosts = mtls_hosts
-            .iter()
-            .filter(|host| !named_hosts.contains(**host) || route.hosts().any(|own| own == **host));
         let wide = host_matches
             .iter()
             .filter(|host_match| !HostPattern::new(host_match.host).is_exact());
@@ -48,6 +51,10 @@ pub(crate) fn find(
             continue;
         }
 
+        // A host that other routes name does not rely on this one.
+        let mut hosts = mtls_hosts
+            .iter()
+            .filter(|host| !named_hosts.contains(**host) || route.hosts().any(|own| own == **host));
         losses.extend(hosts.find_map(|host| {
             let mut guarded = host_matches
                 .iter()

@@ -8,7 +8,11 @@ use base::{
     hex,
     pem::{self, Content},
 };
-use model::{Name, Violation, certificate::ClientMode, upstream::TlsVersion};
+use model::{
+    Name, Violation,
+    certificate::{ClientMode, dns_names},
+    upstream::TlsVersion,
+};
 use rustls::{
     ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs},
@@ -19,7 +23,6 @@ use rustls::{
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use x509_parser::{
-    extensions::GeneralName,
     prelude::{FromDer, X509Certificate},
     time::ASN1Time,
 };
@@ -117,21 +120,6 @@ impl CertificateInfo {
             fingerprint: hex::encode(digest::digest(&digest::SHA256, der).as_ref()),
         })
     }
-}
-
-/// Returns the DNS names among the subject alternative names, in lower case and without a final
-/// dot. An invalid extension counts as missing.
-fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
-        return Vec::new();
-    };
-    let mut hosts = Vec::new();
-    for name in &extension.value.general_names {
-        if let GeneralName::DNSName(host) = name {
-            hosts.push(host.trim_end_matches('.').to_ascii_lowercase());
-        }
-    }
-    hosts
 }
 
 /// Returns the seconds since the Unix epoch, or 0 for an earlier time.

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use gateway_core::tls::client::authorities;
 use gateway_routes::route::PolicyKinds;
-use model::{Certificate, Config, Name, Op, Route, Violation, objects::Diff};
+use model::{Config, Name, Op, Route, Violation, objects::Diff};
 use policy::{Stage, credential_source::CredentialSource};
 
 use super::{
     changes_user_certificate,
-    hosts::{HostCertificate, Hosts, names_host},
+    hosts::{
+        HostCertificate, Hosts, changed_hosts, client_authorities, may_change_mtls, names_host,
+    },
 };
 use crate::affected::Affected;
 
@@ -54,9 +55,10 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
 
     let mut routes: Vec<&Name> = affected.routes.iter().map(|(name, _)| *name).collect();
     if changes_certificate {
-        find_conflicts(&old, &new, is_rotation, &mut problems);
-        find_losses(&old, &new, &mut problems);
-        if has_mtls(new.config) {
+        let hosts = changed_hosts(before, new.config);
+        find_conflicts(&old, &new, &hosts, is_rotation, &mut problems);
+        find_losses(&old, &new, &hosts, &mut problems);
+        if may_change_mtls(before, new.config) {
             routes = new.config.routes.keys().collect();
         }
     }
@@ -84,9 +86,10 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
 
 pub(crate) fn has_mtls(config: &Config) -> bool {
     config
-        .certificates
-        .values()
-        .any(|entry| entry.spec.client.is_some())
+        .certificate_hosts
+        .patterns_with_mtls()
+        .next()
+        .is_some()
 }
 
 /// True if a certificate changes its client CAs, and keeps one of them. Certificates are written
@@ -102,30 +105,27 @@ fn rotates_ca(before: &Config, after: &Config) -> bool {
     })
 }
 
-/// Returns the client CAs of a certificate in DER format.
-fn client_authorities(spec: &Certificate) -> BTreeSet<Vec<u8>> {
-    spec.client.as_ref().map(authorities).unwrap_or_default()
-}
-
 /// Finds certificates of one host whose settings differ. Clients can choose among them.
 fn find_conflicts(
     old: &ConfigView<'_, '_>,
     new: &ConfigView<'_, '_>,
+    changed_hosts: &BTreeSet<&str>,
     is_rotation: bool,
     problems: &mut Problems,
 ) {
     let mut reported = BTreeSet::new();
-    for (host, candidates) in &new.hosts.by_host {
-        let old_candidates = old.hosts.by_host.get(host);
-        for certificate in candidates {
-            let is_unchanged = old_candidates.into_iter().flatten().any(|earlier| {
+    for &host in changed_hosts {
+        let candidates = new.hosts.with_pattern(host);
+        let old_candidates = old.hosts.with_pattern(host);
+        for certificate in &candidates {
+            let is_unchanged = old_candidates.iter().any(|earlier| {
                 earlier.name == certificate.name && differing_field(earlier, certificate).is_none()
             });
             if is_unchanged {
                 continue;
             }
 
-            for other in candidates {
+            for other in &candidates {
                 let Some(field) = differing_field(certificate, other) else {
                     continue;
                 };
@@ -160,7 +160,7 @@ fn differing_field(
     };
     if first.mode != second.mode {
         Some("client")
-    } else if first.authorities != second.authorities {
+    } else if !first.has_same_authorities(second) {
         Some("client.ca")
     } else if forward_setting(first) != forward_setting(second) {
         Some("client.forward_certificate")
@@ -173,11 +173,19 @@ fn differing_field(
 
 /// Finds the hosts that no longer require a client certificate of their CAs. The loss is refused if
 /// it is a side effect, and opens a route.
-fn find_losses(old: &ConfigView<'_, '_>, new: &ConfigView<'_, '_>, problems: &mut Problems) {
-    let mut hosts: BTreeSet<&String> = old.hosts.by_host.keys().collect();
-    hosts.extend(new.hosts.by_host.keys());
-    for route in new.config.routes.values() {
-        hosts.extend(&route.spec.hosts);
+fn find_losses(
+    old: &ConfigView<'_, '_>,
+    new: &ConfigView<'_, '_>,
+    changed_hosts: &BTreeSet<&str>,
+    problems: &mut Problems,
+) {
+    let mut hosts: BTreeSet<&str> = changed_hosts.iter().copied().collect();
+    let protected_others =
+        |host: &&str| host.starts_with('*') && old.hosts.requiring(host).is_some();
+    if changed_hosts.iter().any(protected_others) {
+        for route in new.config.routes.values() {
+            hosts.extend(route.spec.hosts.iter().map(String::as_str));
+        }
     }
 
     for host in hosts {
@@ -186,7 +194,7 @@ fn find_losses(old: &ConfigView<'_, '_>, new: &ConfigView<'_, '_>, problems: &mu
         };
         let name = former.name;
         if let Some(next) = new.hosts.requiring(host) {
-            if next.name != name && !next.authorities.is_subset(&former.authorities) {
+            if next.name != name && !next.trusts_subset_of(&former) {
                 let next = next.name;
                 problems.warnings.push(format!(
                     "host {host} now trusts client.ca of certificate {next}, not of {name}"
@@ -262,7 +270,7 @@ impl<'a, 'c> ConfigView<'a, 'c> {
     }
 
     /// Returns one certificate for each set of CAs whose clients the policies of a route accept.
-    fn trusted_by(&self, route: &Name) -> Vec<&HostCertificate<'c>> {
+    fn trusted_by(&self, route: &Name) -> Vec<HostCertificate<'c>> {
         let Some(entry) = self.config.routes.get(route) else {
             return Vec::new();
         };
@@ -278,14 +286,14 @@ impl<'a, 'c> ConfigView<'a, 'c> {
             return Vec::new();
         }
 
-        let mut trusted: Vec<&HostCertificate<'c>> = Vec::new();
+        let mut trusted: Vec<HostCertificate<'c>> = Vec::new();
         let mut hosts = self.hosts.of_route(&entry.spec);
         hosts.retain(|host| self.may_serve(route, host));
         for host in hosts {
             for certificate in self.hosts.candidates(host) {
                 let is_new = trusted
                     .iter()
-                    .all(|earlier| earlier.authorities != certificate.authorities);
+                    .all(|earlier| !earlier.has_same_authorities(&certificate));
                 if certificate.mode.is_some() && is_new {
                     trusted.push(certificate);
                 }

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 
 use base::clock::Timestamp;
 use gateway_core::{support::violations::Violations, tls::CertificateInfo};
-use model::{Change, Config, Kind, Name};
+use model::{Change, Config, Kind, Name, certificate::DEFAULT_HOST};
 
-use super::hosts::{DEFAULT_HOST, HostCertificate, Hosts, served_by};
+use super::hosts::{HostCertificate, Hosts};
 
 /// Checks the certificates that a change puts.
 pub(crate) fn check(before: &Config, after: &Config, change: &Change, violations: &mut Violations) {
     let now = Timestamp::now();
-    let mut all_hosts = None;
+    let hosts_before = Hosts::new(before);
+    let hosts_after = Hosts::new(after);
     for name in change.put_names(Kind::Certificate) {
         let Some(entry) = after.certificates.get(name) else {
             continue;
@@ -21,14 +22,12 @@ pub(crate) fn check(before: &Config, after: &Config, change: &Change, violations
             continue;
         }
 
-        let (hosts_before, hosts_after) =
-            &*all_hosts.get_or_insert_with(|| (Hosts::new(before), Hosts::new(after)));
-        let mut hosts: BTreeSet<String> = served_by(&entry.spec).into_iter().collect();
+        let mut hosts: BTreeSet<String> = entry.spec.served_hosts().into_iter().collect();
         if let Some(old) = before.certificates.get(name) {
-            hosts.extend(served_by(&old.spec));
+            hosts.extend(old.spec.served_hosts());
         }
         let message = hosts.iter().find_map(|host| {
-            let (old, new) = find_move(hosts_before, hosts_after, host, now)?;
+            let (old, new) = find_move(&hosts_before, &hosts_after, host, now)?;
             // To delete the old certificate, or to replace its own chain, is no side effect.
             (old != new && after.certificates.get(old).is_some()).then(|| {
                 format!(
@@ -58,7 +57,7 @@ fn find_move<'c>(
     }
 
     let find_from_ca = |hosts: &Hosts<'c>| {
-        let found = hosts.candidates(host).iter().find(|candidate| {
+        let found = hosts.candidates(host).into_iter().find(|candidate| {
             leaf(candidate).is_some_and(|leaf| leaf.is_valid_at(now) && !leaf.is_self_signed())
         });
         found.map(|candidate| candidate.name)
@@ -67,7 +66,7 @@ fn find_move<'c>(
     if find_from_ca(after).is_some() {
         return None;
     }
-    let new = after.candidates(host).iter().find(|candidate| {
+    let new = after.candidates(host).into_iter().find(|candidate| {
         candidate.mode.is_none() && leaf(candidate).is_some_and(|leaf| leaf.is_self_signed())
     })?;
     Some((old, new.name))

@@ -479,3 +479,39 @@ fn a_second_default_gets_a_warning() {
         Warned("a is a default too"),
     );
 }
+
+#[test]
+fn the_checks_of_a_change_look_only_at_the_hosts_of_its_certificates() {
+    let before = Config::default().with_ops(&[
+        certificate("a", "a.example", &json!({})),
+        certificate("b", "b.example", &json!({})),
+        certificate("devices", "*.devices.example", &mtls(&new_ca())),
+    ]);
+    let add = |host: &str| certificate("new", host, &json!({}));
+    for (op, expected, touches_mtls) in [
+        (add("c.example"), vec!["c.example"], false),
+        (add("x.devices.example"), vec!["x.devices.example"], true),
+        (
+            certificate("a", "c.example", &json!({})),
+            vec!["a.example", "c.example"],
+            false,
+        ),
+        (
+            certificate("k8s.p.a", "a.example", &json!({})),
+            vec![],
+            false,
+        ),
+        (delete("devices"), vec!["*.devices.example"], true),
+        (route(&["a.example"], &[]), vec![], false),
+    ] {
+        let after = before.with_ops(&[op]);
+        assert_eq!(
+            Vec::from_iter(hosts::changed_hosts(&before, &after)),
+            expected
+        );
+        assert_eq!(hosts::may_change_mtls(&before, &after), touches_mtls);
+    }
+
+    let after = before.with_ops(&[delete("a"), delete("b"), delete("devices")]);
+    assert_eq!(after.certificate_hosts, Config::default().certificate_hosts);
+}

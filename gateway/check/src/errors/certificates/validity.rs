@@ -3,9 +3,9 @@
 
 use base::clock::Timestamp;
 use gateway_core::{support::violations::Violations, tls::CertificateInfo};
-use model::{Certificate, Change, Config, Kind, Name};
+use model::{Certificate, Change, Config, Kind, Name, certificate::DEFAULT_HOST};
 
-use super::hosts::{DEFAULT_HOST, Hosts, served_by};
+use super::hosts::Hosts;
 
 /// Checks the certificates that a change puts.
 pub(crate) fn check(before: &Config, after: &Config, change: &Change, violations: &mut Violations) {
@@ -58,7 +58,7 @@ fn find_displaced<'c>(
 
     let hosts_before = Hosts::new(before);
     let hosts_after = Hosts::new(after);
-    for host in served_by(spec) {
+    for host in spec.served_hosts() {
         // The default is rarely issued for a host that it does not name.
         let had_only_default = hosts_before.pattern_for(&host) == Some(DEFAULT_HOST);
         if had_only_default && host != DEFAULT_HOST {
@@ -77,7 +77,7 @@ fn find_displaced<'c>(
 fn find_valid<'c>(hosts: &Hosts<'c>, host: &str, now: Timestamp) -> Option<&'c Name> {
     hosts
         .candidates(host)
-        .iter()
+        .into_iter()
         .find(|candidate| is_valid(candidate.spec, now))
         .map(|candidate| candidate.name)
 }
