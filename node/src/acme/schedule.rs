@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
 use model::{
-    Config, Name, Revision,
+    Certificate, Config, Name, Objects,
     orders::{Order, Orders},
 };
 use tokio_util::sync::CancellationToken;
@@ -90,8 +90,6 @@ impl Job {
 
 /// A certificate that an authority renews.
 struct TrackedCertificate {
-    /// The revision in which the certificate last changed.
-    changed: Revision,
     certificate: Arc<ManagedCertificate>,
     advice: Advice,
 }
@@ -142,6 +140,8 @@ struct RunningJob {
 /// The certificates that authorities renew, and the running jobs.
 #[derive(Default)]
 pub(super) struct Schedule {
+    /// The certificates of the last update.
+    certificates: Objects<Certificate>,
     tracked: BTreeMap<Name, TrackedCertificate>,
     running: BTreeMap<JobId, RunningJob>,
 }
@@ -149,21 +149,18 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Follows the config. Cancels the jobs for hosts or settings that an admin has changed.
     pub(super) fn update(&mut self, config: &Config) {
-        let last_change = |name: &Name| config.certificates.get(name).map(|entry| entry.changed);
-        self.tracked
-            .retain(|name, tracked| last_change(name) == Some(tracked.changed));
-        for (name, entry) in &config.certificates {
-            if !self.tracked.contains_key(name)
-                && let Some(certificate) = ManagedCertificate::find(config, name)
-            {
+        for diff in self.certificates.diff(&config.certificates) {
+            let name = diff.name();
+            self.tracked.remove(name);
+            if let Some(certificate) = ManagedCertificate::find(config, name) {
                 let tracked = TrackedCertificate {
-                    changed: entry.changed,
                     certificate: Arc::new(certificate),
                     advice: Advice::default(),
                 };
                 self.tracked.insert(name.clone(), tracked);
             }
         }
+        self.certificates = config.certificates.clone();
 
         for RunningJob {
             certificate,

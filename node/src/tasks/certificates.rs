@@ -1,6 +1,6 @@
 //! Warns about certificates that expire soon.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
@@ -36,19 +36,17 @@ async fn warn(cluster: &ClusterHandle) {
 
 /// The expiry of one certificate. Times are in seconds since the Unix epoch.
 struct Expiry {
-    name: Name,
     warns_after_s: u64,
     expires_at_s: u64,
 }
 
 impl Expiry {
     /// Returns `None` if the certificate can't be read.
-    fn parse(name: &Name, certificate: &Certificate) -> Option<Self> {
+    fn parse(certificate: &Certificate) -> Option<Self> {
         let leaf = CertificateInfo::from_chain(&certificate.chain).ok()?;
         let lifetime = Duration::from_secs(leaf.not_after_s.saturating_sub(leaf.not_before_s));
         let notice_s = expiry_notice(lifetime, certificate.acme.is_some()).as_secs();
         Some(Self {
-            name: name.clone(),
             warns_after_s: leaf.not_after_s.saturating_sub(notice_s),
             expires_at_s: leaf.not_after_s,
         })
@@ -62,13 +60,12 @@ impl Expiry {
     }
 }
 
-/// The expiry times of the certificates. They are parsed again only after a certificate has
-/// changed.
+/// The expiry times of the certificates. Only a changed certificate is parsed again.
 #[derive(Default)]
 pub(crate) struct Expiries {
-    /// The certificates from which `entries` was built. Any change gives them a new pointer.
+    /// The certificates from which `entries` was built.
     parsed: Objects<Certificate>,
-    entries: Vec<Expiry>,
+    entries: BTreeMap<Name, Expiry>,
 }
 
 impl Expiries {
@@ -76,19 +73,21 @@ impl Expiries {
     /// certificates are renewed in the last third of their lifetime, so they are only reported in
     /// the last sixth.
     pub(crate) fn expiring(&mut self, config: &Config, now_s: u64) -> Vec<(Name, i64)> {
-        if !self.parsed.ptr_eq(&config.certificates) {
-            self.entries = config
-                .certificates
-                .iter()
-                .filter_map(|(name, entry)| Expiry::parse(name, &entry.spec))
-                .collect();
-            self.parsed = config.certificates.clone();
+        for diff in self.parsed.diff(&config.certificates) {
+            let name = diff.name();
+            self.entries.remove(name);
+            if let Some(entry) = config.certificates.get(name)
+                && let Some(expiry) = Expiry::parse(&entry.spec)
+            {
+                self.entries.insert(name.clone(), expiry);
+            }
         }
+        self.parsed = config.certificates.clone();
 
         self.entries
             .iter()
-            .filter(|expiry| expiry.warns_after_s < now_s)
-            .map(|expiry| (expiry.name.clone(), expiry.days_left(now_s)))
+            .filter(|(_, expiry)| expiry.warns_after_s < now_s)
+            .map(|(name, expiry)| (name.clone(), expiry.days_left(now_s)))
             .collect()
     }
 }
