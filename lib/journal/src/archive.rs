@@ -4,6 +4,10 @@
 //! never repaired, so readers learn of the loss for as long as the segment is kept. An interrupted
 //! write counts as damage: it looks the same, and it has lost a record too.
 //!
+//! Each header says where the previous segment ends, so readers also learn of a segment that was
+//! cut or deleted. While the archive is closed, that goes unnoticed for the newest segment, and for
+//! the oldest ones of a series that may shrink.
+//!
 //! There is no index of records. Reading one record reads its file, which has at most 4 MiB, or
 //! only that record.
 //!
@@ -31,11 +35,8 @@ use crate::{
     Error,
     files::Files,
     frame,
-    segment::{self, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment},
+    segment::{self, End, Head, NO_PREALLOCATION, OVERHEAD_BYTES, RECORD, Segment},
 };
-
-/// The maximum size of the frame with a header. A header and a record together are larger.
-const HEAD_FRAME_BYTES_MAX: usize = 21;
 
 /// Records of one kind, such as the summaries of minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +67,8 @@ struct SegmentInfo {
     first_s: u64,
     /// False if damage hides the time of the first record. Then `first_s` is only a lower bound.
     has_known_start: bool,
+    /// True if the next segment shows that records are missing after the end of this file.
+    is_cut: bool,
 }
 
 /// The segments of one series.
@@ -76,6 +79,10 @@ struct SeriesStore {
     segments: Vec<SegmentInfo>,
     /// The newest segment, once something was written to it.
     newest: Option<Segment>,
+    /// The number of the empty segment that [`Archive::mark_loss`] has created.
+    loss_mark: Option<u64>,
+    /// Records before this time have expired, as far as is known.
+    expired_until_s: u64,
 }
 
 /// Several [`Series`] of records, which share one size limit. Times are stored as whole seconds.
@@ -131,7 +138,8 @@ impl Archive {
     /// deletes old records if there is no room. The record is durable when this returns.
     ///
     /// # Errors
-    /// If the disk fails, or the record is larger than 80 MiB. Later records can still be stored.
+    /// If the disk fails, or the record is larger than 80 MiB. The next record replaces the bytes
+    /// of the failed one, so a retry leaves no damage.
     pub fn append(&mut self, series: usize, time: Timestamp, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
@@ -141,6 +149,18 @@ impl Archive {
 
         self.make_room(bytes)?;
         self.stores[series].append(&*self.files, time.as_secs(), record, segment_bytes)
+    }
+
+    /// Makes the archive report a loss after the newest record of a series, if it is opened again
+    /// before another record is stored. The mark is an empty file, which fits on a full disk.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn mark_loss(&mut self, series: usize) -> Result<(), Error> {
+        match self.stores.get_mut(series) {
+            Some(store) => store.mark_loss(&*self.files),
+            None => Ok(()),
+        }
     }
 
     /// Deletes the records that are older than [`Series::retention`] at this time, as far as they
@@ -188,19 +208,25 @@ impl Archive {
 }
 
 /// Returns the time of the first record, or `None` if both it and the header are damaged.
-fn read_first_s(segment: &Segment) -> Result<Option<u64>, Error> {
-    if let Ok(head) = segment.read_head()?
+fn read_first_s(segment: &Segment, head: Option<&Head>) -> Result<Option<u64>, Error> {
+    if let Some(head) = head
         && let Ok(State { first_s }) = State::decode(&head.state[..])
     {
         return Ok(Some(first_s));
     }
 
     let bytes = segment.read_all()?;
-    let entries = scan(segment.number, &bytes);
-    Ok(entries.iter().find_map(|entry| match entry {
-        Entry::Record { at, time_s, .. } if *at <= HEAD_FRAME_BYTES_MAX => Some(*time_s),
-        _ => None,
-    }))
+    Ok(scan(segment.number, &bytes).first().and_then(Entry::time_s))
+}
+
+impl SegmentInfo {
+    /// Returns the time of the last readable record, or else `first_s`.
+    fn read_last_s(&self, files: &dyn Files, folder: &Path) -> Result<u64, Error> {
+        let bytes = Segment::open(files, folder, self.number)?.read_all()?;
+        let entries = scan(self.number, &bytes);
+        let last_s = entries.iter().rev().find_map(Entry::time_s);
+        Ok(last_s.unwrap_or(self.first_s))
+    }
 }
 
 impl SeriesStore {
@@ -208,13 +234,25 @@ impl SeriesStore {
         let mut segments = Vec::<SegmentInfo>::new();
         for number in segment::list(files, &folder)? {
             let segment = Segment::open(files, &folder, number)?;
-            let first_s = read_first_s(&segment)?;
-            let previous_s = segments.last().map_or(0, |previous| previous.first_s);
+            let head = segment.read_head()?.ok();
+            let known_s = read_first_s(&segment, head.as_ref())?;
+            let first_s = match (known_s, segments.last()) {
+                (Some(first_s), _) => first_s,
+                (None, Some(previous)) => previous.read_last_s(files, &folder)?,
+                (None, None) => 0,
+            };
+
+            if let Some(previous) = segments.last_mut() {
+                let end = head.and_then(|head| head.previous);
+                previous.is_cut =
+                    number - previous.number > 1 || end.is_some_and(|end| end.at > previous.bytes);
+            }
             segments.push(SegmentInfo {
                 number,
                 bytes: segment.file_length()?,
-                first_s: first_s.unwrap_or(previous_s),
-                has_known_start: first_s.is_some(),
+                first_s,
+                has_known_start: known_s.is_some(),
+                is_cut: false,
             });
         }
 
@@ -223,7 +261,14 @@ impl SeriesStore {
             folder,
             segments,
             newest: None,
+            loss_mark: None,
+            expired_until_s: 0,
         })
+    }
+
+    /// False if the file of a segment was deleted, for example by an operator.
+    fn has_file(&self, files: &dyn Files, number: u64) -> bool {
+        files.exists(&segment::path(&self.folder, number))
     }
 
     /// True if there is an oldest segment, and the others cover [`Series::retention_min`].
@@ -241,7 +286,10 @@ impl SeriesStore {
     }
 
     fn remove_oldest(&mut self, files: &dyn Files) -> Result<(), Error> {
-        segment::remove(files, &self.folder, self.segments[0].number)?;
+        let number = self.segments[0].number;
+        if self.has_file(files, number) {
+            segment::remove(files, &self.folder, number)?;
+        }
         self.segments.remove(0);
         if self.segments.is_empty() {
             self.newest = None;
@@ -264,8 +312,9 @@ impl SeriesStore {
 
     /// Removes the segments that contain only records that are too old at this time.
     fn remove_expired(&mut self, files: &dyn Files, now_s: u64) -> Result<(), Error> {
+        self.expired_until_s = now_s.saturating_sub(self.series.retention.as_secs());
         while let Some(end_s) = self.end_s(0)
-            && end_s.saturating_add(self.series.retention.as_secs()) < now_s
+            && end_s < self.expired_until_s
         {
             self.remove_oldest(files)?;
         }
@@ -279,11 +328,13 @@ impl SeriesStore {
         record: &[u8],
         segment_bytes: u64,
     ) -> Result<(), Error> {
-        // After a failed write, the next call reads the segment again to find its end.
-        let newest = match self.newest.take() {
-            Some(newest) => Some(newest),
-            None => self.resume(files)?,
-        };
+        let last = self.segments.last();
+        let has_file = last.is_some_and(|last| self.has_file(files, last.number));
+        if !has_file {
+            self.newest = None;
+        } else if self.newest.is_none() {
+            self.newest = self.resume(files)?;
+        }
 
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
@@ -293,48 +344,83 @@ impl SeriesStore {
             .last()
             .is_some_and(|last| time_s.saturating_add(lateness_s) < last.first_s);
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
-        let mut newest = match newest {
-            Some(newest) if !is_too_old && newest.end + bytes <= segment_bytes => newest,
-            _ => self.start_segment(files, time_s)?,
+        let has_room = |newest: &mut Segment| !is_too_old && newest.end + bytes <= segment_bytes;
+        let newest = match self.newest.take_if(has_room) {
+            Some(newest) => newest,
+            None => self.start_segment(files, time_s)?,
         };
+        let newest = self.newest.insert(newest);
 
         let payload = [&[RECORD], &time_s.to_le_bytes()[..], record].concat();
         let Some(frame) = frame::seal(newest.number, newest.end, &payload) else {
             return Err(Error::TooLarge {
-                file: newest.path,
+                file: newest.path.clone(),
                 bytes: record.len(),
                 max: frame::PAYLOAD_BYTES_MAX as u64,
             });
         };
+        let previous_end = newest.end;
         let appended = newest
             .append(&frame, NO_PREALLOCATION)
             .and_then(|()| newest.file.sync());
-
-        // A failed write may have made the file longer, too.
-        if let Some(info) = self.segments.last_mut() {
-            info.bytes = newest.file.length().unwrap_or(newest.end);
+        if let Err(error) = appended {
+            newest.end = previous_end;
+            return Err(Error::io(&newest.path, &error));
         }
-        appended.map_err(|error| Error::io(&newest.path, &error))?;
-        self.newest = Some(newest);
+
+        if let Some(info) = self.segments.last_mut() {
+            info.bytes = newest.end;
+        }
+        // A new segment has replaced the mark with its number.
+        let number = newest.number;
+        if let Some(mark) = self.loss_mark.take()
+            && mark > number
+        {
+            // An error would make the caller store the record twice.
+            let _ = segment::remove(files, &self.folder, mark);
+            let _ = files.sync_folder(&self.folder);
+        }
         Ok(())
     }
 
+    /// Creates the next segment without a header, which counts as damage once the series is opened.
+    fn mark_loss(&mut self, files: &dyn Files) -> Result<(), Error> {
+        let number = self.next_number()?;
+        self.loss_mark = Some(number);
+        let path = segment::path(&self.folder, number);
+        files
+            .create(&path)
+            .and_then(|_| files.sync_folder(&self.folder))
+            .map_err(|error| Error::io(&path, &error))
+    }
+
+    fn next_number(&self) -> Result<u64, Error> {
+        match self.segments.last() {
+            Some(last) => segment::next_number(&self.folder, last.number),
+            None => Ok(0),
+        }
+    }
+
     fn start_segment(&mut self, files: &dyn Files, first_s: u64) -> Result<Segment, Error> {
-        let number = match self.segments.last() {
-            Some(last) => segment::next_number(&self.folder, last.number)?,
-            None => 0,
-        };
+        let number = self.next_number()?;
         let head = Head {
-            previous: None,
+            previous: self.segments.last().map(|last| End {
+                segment: last.number,
+                at: last.bytes,
+            }),
             state: State { first_s }.encode_to_vec(),
         };
-        let segment = Segment::create(files, &self.folder, number, &head)?;
+        let segment = Segment::create(files, &self.folder, number, &head).inspect_err(|_| {
+            // A file without a header would count as a loss.
+            let _ = segment::remove(files, &self.folder, number);
+        })?;
 
         self.segments.push(SegmentInfo {
             number,
             bytes: segment.end,
             first_s,
             has_known_start: true,
+            is_cut: false,
         });
         Ok(segment)
     }
@@ -348,10 +434,8 @@ impl SeriesStore {
         let mut segment = Segment::open(files, &self.folder, newest.number)?;
         let bytes = segment.read_all()?;
         let entries = scan(segment.number, &bytes);
-        if entries
-            .iter()
-            .any(|entry| matches!(entry, Entry::Damage { .. }))
-        {
+        let is_damaged = |entry: &Entry<'_>| matches!(entry, Entry::Damage { .. });
+        if (bytes.len() as u64) < newest.bytes || entries.iter().any(is_damaged) {
             return Ok(None);
         }
         segment.end = bytes.len() as u64;

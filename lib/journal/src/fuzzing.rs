@@ -29,22 +29,32 @@ pub fn encode_header(previous: Option<SegmentEnd>) -> Vec<u8> {
 }
 
 type Bytes = Arc<Mutex<Vec<u8>>>;
+/// The free bytes of the disk, if it has a limit.
+type Room = Arc<Mutex<Option<usize>>>;
 
 /// Files that exist only in memory.
 #[derive(Debug, Default)]
-pub struct MemoryFiles(Mutex<BTreeMap<PathBuf, Bytes>>);
+pub struct MemoryFiles {
+    files: Mutex<BTreeMap<PathBuf, Bytes>>,
+    room: Room,
+}
 
 impl MemoryFiles {
+    /// Lets the files grow by only this many bytes, as on a full disk. `None` ends the limit.
+    pub fn set_room(&self, bytes: Option<usize>) {
+        *self.room.lock() = bytes;
+    }
+
     /// Creates a file with these bytes.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         files.insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
     }
 
     /// The contents of a file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
-        let files = self.0.lock();
+        let files = self.files.lock();
         files
             .get(path)
             .map(|bytes| bytes.lock().clone())
@@ -52,7 +62,7 @@ impl MemoryFiles {
     }
 }
 
-struct MemoryFile(Bytes);
+struct MemoryFile(Bytes, Room);
 
 impl OpenFile for MemoryFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -69,11 +79,20 @@ impl OpenFile for MemoryFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut file = self.0.lock();
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        let end = offset + bytes.len();
+        let mut end = offset + bytes.len();
+        let mut room = self.1.lock();
+        if let Some(room) = room.as_mut() {
+            end = end.min(file.len() + *room).max(offset);
+            *room = room.saturating_sub(end.saturating_sub(file.len()));
+        }
+
         if file.len() < end {
             file.resize(end, 0);
         }
-        file[offset..end].copy_from_slice(bytes);
+        file[offset..end].copy_from_slice(&bytes[..end - offset]);
+        if end - offset < bytes.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         Ok(())
     }
 
@@ -93,30 +112,30 @@ impl Files for MemoryFiles {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let files = self.0.lock();
+        let files = self.files.lock();
         let bytes = files.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(MemoryFile(bytes.clone())))
+        Ok(Arc::new(MemoryFile(bytes.clone(), self.room.clone())))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.0.lock().contains_key(path)
+        self.files.lock().contains_key(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         let bytes = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.to_owned(), bytes);
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         files.remove(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        let files = self.0.lock();
+        let files = self.files.lock();
         let in_folder = files.keys().filter(|path| path.parent() == Some(folder));
         Ok(in_folder.cloned().collect())
     }

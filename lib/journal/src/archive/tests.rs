@@ -4,7 +4,7 @@ use base::clock::Timestamp;
 use proptest::prelude::*;
 
 use super::*;
-use crate::files::SystemFiles;
+use crate::{files::SystemFiles, fuzzing::MemoryFiles};
 
 const MINUTES: Series = Series {
     name: "minutes",
@@ -223,10 +223,19 @@ fn expired_records_are_deleted() {
     assert!(times(&archive, 0, 0..30_000).contains(&20_000));
 }
 
-/// The size of a header with a time from 1 to 127.
-const HEAD_BYTES: usize = 12;
 /// The size of the frame of a [`record`].
 const FRAME_BYTES: usize = 218;
+
+/// The offset of a record in a segment with 9 records.
+fn offset(bytes: &[u8], index: usize) -> usize {
+    bytes.len() - (9 - index) * FRAME_BYTES
+}
+
+/// Changes a byte of a record in a segment with 9 records.
+fn flip(bytes: &mut [u8], index: usize, at: usize) {
+    let at = offset(bytes, index) + at;
+    bytes[at] ^= 1;
+}
 
 /// Stores three segments with 9 records each, and changes the second or the third. The records
 /// with these indexes in the segment must be reported as lost, and all others must be read.
@@ -244,7 +253,7 @@ fn check_damage(lost: Range<u64>, change: fn(&mut Vec<u8>)) {
 
         let path = segments(&dir.path().join("minutes")).remove(index.into());
         let mut bytes = fs::read(&path).unwrap();
-        assert_eq!(bytes.len(), HEAD_BYTES + 9 * FRAME_BYTES);
+        assert_eq!(bytes.len() / FRAME_BYTES, 9);
         change(&mut bytes);
         fs::write(&path, &bytes).unwrap();
 
@@ -261,7 +270,8 @@ fn check_damage(lost: Range<u64>, change: fn(&mut Vec<u8>)) {
                     assert_eq!(found, [time_s]);
                 }
             }
-            assert_eq!(read(&archive, 0, 0..30).1.len(), 1);
+            let parts = usize::from(!lost.is_empty());
+            assert_eq!(read(&archive, 0, 0..30).1.len(), parts);
             append(&mut archive, next_s);
         }
         assert_eq!(fs::read(&path).unwrap(), bytes);
@@ -270,7 +280,7 @@ fn check_damage(lost: Range<u64>, change: fn(&mut Vec<u8>)) {
 
 #[test]
 fn a_damaged_header_loses_no_record() {
-    check_damage(0..0, |bytes| bytes[HEAD_BYTES - 1] ^= 1);
+    check_damage(0..0, |bytes| bytes[11] ^= 1);
     check_damage(0..0, |bytes| bytes[0] ^= 1);
 }
 
@@ -282,16 +292,119 @@ fn a_segment_without_its_beginning_reports_its_lost_records() {
 
 #[test]
 fn a_damaged_record_or_length_loses_only_that_record() {
-    check_damage(4..5, |bytes| bytes[HEAD_BYTES + 4 * FRAME_BYTES + 99] ^= 1);
-    check_damage(4..5, |bytes| bytes[HEAD_BYTES + 4 * FRAME_BYTES + 2] ^= 1);
+    check_damage(4..5, |bytes| flip(bytes, 4, 99));
+    check_damage(4..5, |bytes| flip(bytes, 4, 2));
 }
 
 #[test]
 fn a_damaged_last_record_is_reported() {
-    const LAST: usize = HEAD_BYTES + 8 * FRAME_BYTES;
-    check_damage(8..9, |bytes| bytes[LAST + 99] ^= 1);
-    check_damage(8..9, |bytes| bytes[LAST..].fill(0));
-    check_damage(8..9, |bytes| bytes.truncate(LAST + 99));
+    check_damage(8..9, |bytes| flip(bytes, 8, 99));
+    check_damage(8..9, |bytes| {
+        let last = offset(bytes, 8);
+        bytes[last..].fill(0);
+    });
+    check_damage(8..9, |bytes| {
+        let last = offset(bytes, 8);
+        bytes.truncate(last + 99);
+    });
+}
+
+fn open_in_memory(files: &Arc<MemoryFiles>, series: Series) -> Archive {
+    Archive::open(files.clone(), Path::new("/"), &[series], BYTES_MAX).unwrap()
+}
+
+fn path_in_memory(number: u64) -> PathBuf {
+    segment::path(Path::new("/minutes"), number)
+}
+
+fn append_all(archive: &mut Archive, times_s: Range<u64>) -> Result<(), Error> {
+    for time_s in times_s {
+        archive.append(0, Timestamp::from_secs(time_s), &record(time_s))?;
+    }
+    Ok(())
+}
+
+/// The first and the last time of each unreadable part.
+fn losses(archive: &Archive) -> Vec<(u64, u64)> {
+    let (_, unreadable) = read(archive, 0, 0..100);
+    unreadable
+        .iter()
+        .map(|part| (part.times_s.start, part.times_s.end - 1))
+        .collect()
+}
+
+#[test]
+fn a_segment_that_was_cut_between_records_or_deleted_is_reported() {
+    let files = Arc::new(MemoryFiles::default());
+    let mut archive = open_in_memory(&files, MINUTES);
+    append_all(&mut archive, 0..27).unwrap();
+
+    let path = path_in_memory(1);
+    let bytes = files.bytes(&path);
+    files.put(&path, &bytes[..offset(&bytes, 4)]);
+    assert_eq!(losses(&archive), [(12, 18)]);
+    assert_eq!(losses(&open_in_memory(&files, MINUTES)), [(12, 18)]);
+
+    files.remove(&path).unwrap();
+    assert_eq!(losses(&archive), [(9, 18)]);
+    assert_eq!(losses(&open_in_memory(&files, MINUTES)), [(8, 18)]);
+}
+
+#[test]
+fn an_archive_whose_files_were_deleted_stores_new_records() {
+    let files = Arc::new(MemoryFiles::default());
+    let mut archive = open_in_memory(&files, MINUTES);
+    append_all(&mut archive, 0..12).unwrap();
+    for number in 0..2 {
+        files.remove(&path_in_memory(number)).unwrap();
+    }
+
+    append_all(&mut archive, 12..13).unwrap();
+    assert_eq!(read(&archive, 0, 0..100).0, [12]);
+    assert_eq!(losses(&archive), [(0, 9), (9, 12)]);
+    archive.set_bytes_max(500).unwrap();
+    assert_eq!(times(&archive, 0, 0..100), [12]);
+}
+
+#[test]
+fn the_oldest_segment_is_missed_only_if_the_archive_cannot_have_deleted_it() {
+    let kept = Series {
+        retention_min: MINUTES.retention,
+        ..MINUTES
+    };
+    let files = Arc::new(MemoryFiles::default());
+    append_all(&mut open_in_memory(&files, kept), 0..12).unwrap();
+    files.remove(&path_in_memory(0)).unwrap();
+    assert!(losses(&open_in_memory(&files, MINUTES)).is_empty());
+
+    let mut archive = open_in_memory(&files, kept);
+    assert_eq!(losses(&archive), [(0, 9)]);
+    archive
+        .remove_expired(Timestamp::from_secs(10_010))
+        .unwrap();
+    assert!(losses(&archive).is_empty());
+}
+
+#[test]
+fn a_failed_record_is_a_loss_only_until_it_is_stored() {
+    // The tenth record begins a segment.
+    for (stored, room) in [(3, 0), (3, 50), (9, 0), (9, 5), (9, 50)] {
+        let files = Arc::new(MemoryFiles::default());
+        let mut archive = open_in_memory(&files, MINUTES);
+        append_all(&mut archive, 0..stored).unwrap();
+
+        files.set_room(Some(room));
+        assert!(append_all(&mut archive, stored..12).is_err());
+        archive.mark_loss(0).unwrap();
+        assert!(losses(&archive).is_empty());
+        let lost = losses(&open_in_memory(&files, MINUTES));
+        assert!((stored - 1..=stored).contains(&lost[0].0), "{lost:?}");
+
+        files.set_room(None);
+        append_all(&mut archive, stored..stored + 1).unwrap();
+        let restarted = open_in_memory(&files, MINUTES);
+        assert_eq!(times(&restarted, 0, 0..100), Vec::from_iter(0..=stored));
+    }
 }
 
 #[test]
