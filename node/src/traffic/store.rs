@@ -3,6 +3,9 @@
 //!
 //! A fourth series has only the bill of each day. It has its own archive without a quota, so it is
 //! never deleted for room.
+//!
+//! While the disk is full, summaries wait in memory, and are read from there. A mark on the disk
+//! makes the bill incomplete if the process ends meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +16,7 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use journal::{Archive, Series, SystemFiles};
+use journal::{Archive, Files, Series, SystemFiles};
 use parking_lot::{Mutex, MutexGuard};
 use traffic::{Counts, Parts, Selection, Summary};
 
@@ -32,6 +35,8 @@ pub(super) const DAY_PARTS: Parts = Parts {
 pub(super) const BILLS_FOLDER: &str = "bills";
 /// How far out of order a summary may be, after the clock was set back a little.
 const OUT_OF_ORDER_MAX_S: u64 = 2 * MINUTE_S;
+/// The maximum size of the summaries that wait for the disk. Further minutes are lost.
+const UNSTORED_BYTES_MAX: usize = 64 << 20;
 
 /// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes
 /// are deleted first, then the oldest hours, but none that the next series has not added up yet.
@@ -98,6 +103,16 @@ fn overlap(left: &Range<u64>, right: &Range<u64>) -> Option<Range<u64>> {
     Some(left.start.max(right.start)..left.end.min(right.end)).filter(|both| !both.is_empty())
 }
 
+/// A summary that is not on the disk yet.
+#[derive(Clone)]
+struct Unstored {
+    series: usize,
+    time_s: u64,
+    record: Arc<[u8]>,
+    /// True for a minute with requests. Hours and days can be added up again.
+    is_irreplaceable: bool,
+}
+
 /// The summaries on disk. Empty if there is no disk quota, or if the disk failed at startup.
 #[derive(Default)]
 pub(super) struct Store {
@@ -106,12 +121,20 @@ pub(super) struct Store {
     /// The minutes, hours and days.
     archive: Option<Mutex<Archive>>,
     bills: Option<Mutex<Archive>>,
+    /// The oldest first. Locked before an archive, so that a reader finds each summary once.
+    unstored: Mutex<Vec<Unstored>>,
+    unstored_bytes_max: usize,
     /// The cached result of [`Store::days`]. Storing another day invalidates it.
     days: Mutex<Option<Vec<(u64, u64)>>>,
 }
 
-fn open_archive(folder: &Path, series: &[Series], bytes_max: u64) -> Option<Mutex<Archive>> {
-    let opened = Archive::open(Arc::new(SystemFiles), folder, series, bytes_max);
+fn open_archive(
+    files: Arc<dyn Files>,
+    folder: &Path,
+    series: &[Series],
+    bytes_max: u64,
+) -> Option<Mutex<Archive>> {
+    let opened = Archive::open(files, folder, series, bytes_max);
     let archive = opened.inspect_err(|error| {
         tracing::warn!(
             %error,
@@ -127,14 +150,20 @@ fn warn_unreadable(error: &impl std::fmt::Display) {
 
 impl Store {
     pub(super) fn open(folder: &Path, bytes_max: u64) -> Self {
+        Self::open_in(Arc::new(SystemFiles), folder, bytes_max)
+    }
+
+    fn open_in(files: Arc<dyn Files>, folder: &Path, bytes_max: u64) -> Self {
         if bytes_max == 0 {
             return Self::default();
         }
         let (limited, bills) = SERIES.split_at(BILLS);
         Self {
             has_quota: true,
-            archive: open_archive(folder, limited, bytes_max),
-            bills: open_archive(folder, bills, u64::MAX),
+            archive: open_archive(files.clone(), folder, limited, bytes_max),
+            bills: open_archive(files, folder, bills, u64::MAX),
+            unstored: Mutex::default(),
+            unstored_bytes_max: UNSTORED_BYTES_MAX,
             days: Mutex::default(),
         }
     }
@@ -184,6 +213,22 @@ impl Store {
         days.into_iter().collect()
     }
 
+    /// Returns the days whose bills lack requests at this time, in days since the Unix epoch.
+    pub(super) fn incomplete_days(&self, now_s: u64) -> BTreeSet<u64> {
+        let mut days = BTreeSet::new();
+        let times_s = (now_s / DAY_S).saturating_sub(DAYS_MAX) * DAY_S..now_s;
+        let series = [BILLS, DAYS, HOURS, MINUTES].into_iter();
+        let lost = self.cover(series, times_s, Parts::default().into(), &mut |summary| {
+            if summary.has_gap {
+                days.insert(summary.from_s / DAY_S);
+            }
+        });
+        for lost_s in lost {
+            days.extend(lost_s.start / DAY_S..lost_s.end.div_ceil(DAY_S));
+        }
+        days
+    }
+
     /// Stores the summary of a minute.
     pub(super) fn add_minute(&self, minute: &Summary) {
         self.append(MINUTES, minute.from_s, minute);
@@ -201,18 +246,61 @@ impl Store {
         *self.days.lock() = None;
     }
 
+    /// Stores a summary after those that wait for the disk, or lets it wait too.
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
-        let Some((mut archive, index)) = self.lock_series(series) else {
-            return;
+        let new = Unstored {
+            series,
+            time_s,
+            record: summary.encode_with_pages().into(),
+            is_irreplaceable: series == MINUTES && summary.requests() > 0,
         };
-        let time = Timestamp::from_secs(time_s);
-        if let Err(error) = archive.append(index, time, &summary.encode_with_pages()) {
-            tracing::warn!(
-                %error,
-                series = SERIES[series].name,
-                "can't store the traffic statistics"
-            );
+        let is_irreplaceable = new.is_irreplaceable;
+        let mut unstored = self.unstored.lock();
+        unstored.push(new);
+
+        // Each series keeps its order.
+        let mut has_failed = [false; SERIES.len()];
+        unstored.retain(|waiting| {
+            let must_wait = has_failed[waiting.series] || !self.write(waiting);
+            has_failed[waiting.series] = must_wait;
+            must_wait
+        });
+
+        let bytes: usize = unstored.iter().map(|waiting| waiting.record.len()).sum();
+        if is_irreplaceable
+            && has_failed[MINUTES]
+            && bytes > self.unstored_bytes_max
+            && let Some(newest) = unstored.last_mut()
+        {
+            let mut loss = summarize_loss(summary.from_s..summary.to_s);
+            loss.has_gap = true;
+            newest.record = loss.encode().into();
         }
+
+        if unstored.iter().any(|waiting| waiting.is_irreplaceable)
+            && let Some((mut archive, index)) = self.lock_series(MINUTES)
+            && let Err(error) = archive.mark_loss(index)
+        {
+            tracing::warn!(%error, "can't record that traffic statistics are missing");
+        }
+    }
+
+    /// Writes a summary to the disk. Returns `false` if it must be tried again.
+    fn write(&self, summary: &Unstored) -> bool {
+        let Some((mut archive, index)) = self.lock_series(summary.series) else {
+            return true;
+        };
+        let time = Timestamp::from_secs(summary.time_s);
+        let Err(error) = archive.append(index, time, &summary.record) else {
+            return true;
+        };
+        tracing::warn!(
+            %error,
+            series = SERIES[summary.series].name,
+            "can't store the traffic statistics"
+        );
+        // A minute of that size exceeds `UNSTORED_BYTES_MAX`, and so becomes a stand-in.
+        !summary.is_irreplaceable && matches!(error, journal::Error::TooLarge { .. })
     }
 
     /// Stores the summaries of hours and days that have ended and have none yet.
@@ -256,7 +344,10 @@ impl Store {
 
         let Some(from_s) = from_s else { return };
         let period = Timestamp::range_from_secs(from_s..times_s.end);
-        self.append(series, times_s.start, &counts.summary(period, parts));
+        let mut summary = counts.summary(period, parts);
+        // Unlike the flag of the bill, this one can be read without unpacking the bill.
+        summary.has_gap = summary.has_incomplete_bill();
+        self.append(series, times_s.start, &summary);
         if series == DAYS {
             *self.days.lock() = None;
         }
@@ -277,18 +368,28 @@ impl Store {
         times_s: Range<u64>,
         each: &mut dyn FnMut(u64, &[u8]),
     ) -> Option<Vec<Range<u64>>> {
+        let unstored = self.unstored.lock();
         let Some((archive, index)) = self.lock_series(series) else {
             return (!self.has_quota).then(Vec::new);
         };
+        let in_memory: Vec<Unstored> = unstored
+            .iter()
+            .filter(|waiting| waiting.series == series && times_s.contains(&waiting.time_s))
+            .cloned()
+            .collect();
         let selected = archive.select(index, Timestamp::range_from_secs(times_s));
         // The archive is not locked while its files are read.
         drop(archive);
+        drop(unstored);
 
         let selected = selected.inspect_err(warn_unreadable).ok()?;
         let mut lost = Vec::new();
         for unreadable in selected.read(|time, record| each(time.as_secs(), record)) {
             warn_unreadable(&unreadable.error);
             lost.push(unreadable.times_s);
+        }
+        for waiting in in_memory {
+            each(waiting.time_s, &waiting.record);
         }
         Some(lost)
     }
@@ -349,21 +450,28 @@ impl Store {
         // A bill stands in for a day that was deleted for room.
         let first_minute_s = times_s.start / MINUTE_S * MINUTE_S;
         let full_range = first_minute_s..times_s.end;
-        let series = [DAYS, BILLS, HOURS, MINUTES].into_iter().filter(|series| {
+        // A deleted day is added up again from the hours that are left, so its bill knows better.
+        let order = if parts == Parts::BILL {
+            [BILLS, DAYS, HOURS, MINUTES]
+        } else {
+            [DAYS, BILLS, HOURS, MINUTES]
+        };
+        let series = order.into_iter().filter(|series| {
             LENGTHS_S[*series] <= length_max_s && (*series != BILLS || parts.bill)
         });
         self.cover(series, full_range, selection, each);
     }
 
     /// Covers `times_s` with the summaries of these series, each filling the gaps of those before.
-    /// A bill also gets a [stand-in](summarize_loss) for unreadable times that no series covers.
+    /// Returns the unreadable times that no series covers. A bill gets a
+    /// [stand-in](summarize_loss) for each.
     fn cover(
         &self,
         all_series: impl Iterator<Item = usize>,
         times_s: Range<u64>,
         selection: Selection<'_>,
         each: &mut dyn FnMut(&Summary),
-    ) {
+    ) -> Vec<Range<u64>> {
         let mut gaps = vec![times_s];
         let mut lost = Vec::new();
         for series in all_series {
@@ -372,13 +480,16 @@ impl Store {
             }
         }
 
+        let uncovered: Vec<Range<u64>> = gaps
+            .iter()
+            .flat_map(|gap| lost.iter().filter_map(move |lost| overlap(lost, gap)))
+            .collect();
         if selection.parts.bill {
-            for gap in &gaps {
-                if let Some(uncovered) = lost.iter().find_map(|lost| overlap(lost, gap)) {
-                    each(&summarize_loss(uncovered));
-                }
+            for times_s in &uncovered {
+                each(&summarize_loss(times_s.clone()));
             }
         }
+        uncovered
     }
 
     /// Calls `each` with the summaries of a series that lie in `gap`. Returns the remaining gaps,
@@ -434,6 +545,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use journal::fuzzing::MemoryFiles;
     use traffic::Record;
 
     use super::*;
@@ -632,7 +744,7 @@ mod tests {
     }
 
     /// Stores three minutes, the last one in two parts, and damages their file.
-    fn check_damaged_minutes(readable: u64, change: fn(&mut [u8])) {
+    fn check_damaged_minutes(change: fn(&mut [u8])) {
         let folder = tempfile::tempdir().unwrap();
         let restart = || store(folder.path());
         for offset_s in [0, 60, 120, 150] {
@@ -642,12 +754,13 @@ mod tests {
         assert!(!is_incomplete(&restart(), day.clone()));
 
         damage(folder.path(), change);
-        assert_eq!(bill(&restart(), 1), [format!("paid {readable}")]);
+        assert_eq!(bill(&restart(), 1), ["paid 3"]);
         add_billed(&restart(), FIRST_S + 180);
         assert!(is_incomplete(&restart(), FIRST_S..FIRST_S + 240));
 
         add_billed(&restart(), day.end - MINUTE_S);
         assert!(is_incomplete(&restart(), day.clone()));
+        assert!(restart().incomplete_days(day.end).contains(&20_000));
         assert!(!is_incomplete(
             &restart(),
             day.end + HOUR_S..day.end + DAY_S
@@ -656,23 +769,107 @@ mod tests {
 
     #[test]
     fn a_damaged_minute_makes_the_bill_incomplete_also_after_it_was_added_up() {
-        check_damaged_minutes(3, |bytes| bytes[40] ^= 1);
+        check_damaged_minutes(|bytes| bytes[40] ^= 1);
     }
 
     #[test]
-    fn a_damaged_header_makes_the_bill_incomplete_and_keeps_its_requests() {
-        check_damaged_minutes(4, |bytes| bytes[6] ^= 1);
+    fn a_damaged_header_leaves_the_bill_complete() {
+        let folder = tempfile::tempdir().unwrap();
+        add_billed(&store(folder.path()), FIRST_S);
+        damage(folder.path(), |bytes| bytes[6] ^= 1);
+        let restarted = store(folder.path());
+        assert_eq!(bill(&restarted, 1), ["paid 1"]);
+        assert!(!is_incomplete(&restarted, FIRST_S..FIRST_S + DAY_S));
+    }
+
+    fn store_in(files: &Arc<MemoryFiles>) -> Store {
+        Store::open_in(files.clone(), Path::new("/traffic"), 64 << 20)
+    }
+
+    /// Stores a minute, and then the last two minutes of that day on a disk with this much room.
+    fn fill_disk(files: &MemoryFiles, store: &Store, room: usize) {
+        add_billed(store, FIRST_S);
+        files.set_room(Some(room));
+        add_billed(store, FIRST_S + DAY_S - 2 * MINUTE_S);
+        add_billed(store, FIRST_S + DAY_S - MINUTE_S);
+        files.set_room(None);
+    }
+
+    #[test]
+    fn minutes_that_wait_for_room_count_once_and_are_stored_later() {
+        for room in [0, 20] {
+            let files = Arc::new(MemoryFiles::default());
+            let store = store_in(&files);
+            fill_disk(&files, &store, room);
+            assert_eq!(bill(&store, 2), ["paid 3"]);
+            assert!(!is_incomplete(&store, FIRST_S..FIRST_S + 2 * DAY_S));
+
+            add_billed(&store, FIRST_S + DAY_S);
+            for store in [store, store_in(&files)] {
+                assert_eq!(bill(&store, 2), ["paid 4"]);
+                assert_eq!(requests(&store, 24 * 60 - 2..24 * 60), (2, 2));
+                assert_eq!(store.days(), [(20_000, 3)]);
+                assert!(store.incomplete_days(FIRST_S + 2 * DAY_S).is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn minutes_that_still_wait_at_a_stop_make_only_their_time_incomplete() {
+        let files = Arc::new(MemoryFiles::default());
+        fill_disk(&files, &store_in(&files), 0);
+
+        let restarted = store_in(&files);
+        add_billed(&restarted, FIRST_S + DAY_S);
+        assert_eq!(bill(&restarted, 1), ["paid 1"]);
+        assert!(is_incomplete(&restarted, FIRST_S..FIRST_S + DAY_S));
+        let later = FIRST_S + DAY_S + HOUR_S..FIRST_S + 2 * DAY_S;
+        assert!(!is_incomplete(&restarted, later));
+        assert!(!is_incomplete(&restarted, 0..FIRST_S - HOUR_S));
+    }
+
+    #[test]
+    fn minutes_beyond_the_limit_of_memory_make_the_bill_incomplete() {
+        let files = Arc::new(MemoryFiles::default());
+        let store = Store {
+            unstored_bytes_max: 1,
+            ..store_in(&files)
+        };
+        fill_disk(&files, &store, 0);
+        add_billed(&store, FIRST_S + DAY_S);
+        for store in [store, store_in(&files)] {
+            assert_eq!(bill(&store, 2), ["paid 2"]);
+            assert!(is_incomplete(&store, FIRST_S..FIRST_S + DAY_S));
+            let days = store.incomplete_days(FIRST_S + 2 * DAY_S);
+            assert_eq!(days, BTreeSet::from([20_000]));
+        }
     }
 
     #[test]
     fn a_damaged_length_makes_the_bill_incomplete() {
         // The header has 16 bytes.
-        check_damaged_minutes(3, |bytes| bytes[18] ^= 1);
+        check_damaged_minutes(|bytes| bytes[18] ^= 1);
     }
 
     #[test]
     fn a_damaged_last_record_makes_the_bill_incomplete() {
-        check_damaged_minutes(3, |bytes| *bytes.last_mut().unwrap() ^= 1);
+        check_damaged_minutes(|bytes| *bytes.last_mut().unwrap() ^= 1);
+    }
+
+    #[test]
+    fn a_day_that_was_deleted_and_closed_again_does_not_hide_its_bill() {
+        let folder = tempfile::tempdir().unwrap();
+        let last_minute_s = FIRST_S + DAY_S - MINUTE_S;
+        add_billed(&store(folder.path()), FIRST_S);
+        add_billed(&store(folder.path()), last_minute_s);
+        for series in &SERIES[..BILLS] {
+            std::fs::remove_dir_all(folder.path().join(series.name)).unwrap();
+        }
+
+        let store = store(folder.path());
+        add_billed(&store, last_minute_s);
+        assert_eq!(requests(&store, 0..24 * 60), (1, 1));
+        assert_eq!(bill(&store, 1), ["paid 2"]);
     }
 
     #[test]
