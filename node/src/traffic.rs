@@ -392,6 +392,7 @@ pub(crate) fn add_responders(
 ) {
     responders.add(traffic, report::respond);
     responders.add(traffic, lost::respond);
+    responders.add(traffic, sharing::list_incomplete_days);
     let handles = (traffic.clone(), membership.clone());
     responders.add(&handles, sharing::list_days);
     responders.add(&handles, sharing::fetch_day);

@@ -233,6 +233,29 @@ impl Copies {
         Ok(())
     }
 
+    /// Makes the bill of a node's day say that requests are missing, and keeps the counts. The
+    /// node's own summary would not replace a copy that has as many requests.
+    pub(super) fn mark_incomplete(&self, node: NodeId, number: u64, now_s: u64) -> io::Result<()> {
+        let empty = Day {
+            number,
+            node,
+            requests: 0,
+        };
+        if self.lacks(empty, now_s) {
+            return self.store(empty, &empty.loss().encode());
+        }
+
+        let stored = self.index.lock().files.get(&(number, node)).copied();
+        if let Some(StoredDay { day, .. }) = stored
+            && let Some(encoded) = self.load(day)
+            && let Ok(summary) = Summary::decode(&encoded, Parts::ALL)
+            && !summary.has_incomplete_bill()
+        {
+            self.store(day, &summary.with_incomplete_bill().encode())?;
+        }
+        Ok(())
+    }
+
     fn write(&self, day: Day, summary: &[u8], is_reduced: bool) -> io::Result<StoredDay> {
         let name = day.file_name();
         let record = journal::seal(name.as_bytes(), summary);
@@ -480,6 +503,34 @@ mod tests {
         assert_eq!(sum(Parts::BILL).bill.rows()[0].counts.admitted, 4);
         assert_eq!(sum(Parts::ROUTES).totals().stats.tally.requests, 1);
         assert!(days.iter().all(|day| !copies.lacks(*day, NOW_S)));
+    }
+
+    #[test]
+    fn a_marked_day_is_incomplete_and_keeps_the_requests_of_its_copy() {
+        let mut counts = Counts::default();
+        let consumer = counts.consumer_id("acme");
+        counts.count(&Record {
+            consumer,
+            ..Record::default()
+        });
+        let folder = tempfile::tempdir().unwrap();
+        let open = || Copies::open(folder.path().to_owned(), 1 << 20);
+        for day in [day(2, 1), day(1, 1)] {
+            let times_s = day.number * DAY_S..(day.number + 1) * DAY_S;
+            let encoded = summarize_day(&counts, times_s).encode();
+            open().store(day, &encoded).unwrap();
+        }
+        for number in [TODAY - 1, TODAY, TODAY + 2] {
+            open().mark_incomplete(NodeId(2), number, NOW_S).unwrap();
+        }
+
+        let mut days = Vec::new();
+        open().read(NodeId(2), &(0..2 * NOW_S), Parts::BILL, &mut |day| {
+            let mut sum = Counts::default();
+            sum.add(day);
+            days.push((sum.bill.rows().len(), sum.bill.is_incomplete));
+        });
+        assert_eq!(days, [(1, false), (1, true), (0, true)]);
     }
 
     #[test]

@@ -5,9 +5,14 @@
 //! offers its own days, and its copies of former members. A copy with more requests replaces an
 //! older one. Each node also copies the next member more often, so that even a large cluster loses
 //! at most the last minute of a node. Before a node stops or is removed, it waits at most 3 s for
-//! the others to copy its days.
+//! the others to copy its days, and to mark those in which it has lost requests.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context, anyhow};
 use base::clock::Timestamp;
@@ -20,7 +25,7 @@ use traffic::{Parts, Summary};
 use super::{
     Traffic,
     copies::Day,
-    store::{DAY_PARTS, DAY_S, summarize_day},
+    store::{DAY_PARTS, DAY_S, DAYS_MAX, summarize_day},
 };
 use crate::cluster::{
     handle::{ClusterHandle, Membership, others},
@@ -54,6 +59,15 @@ pub(super) struct ListDays;
 impl PeerQuery for ListDays {
     const NAME: &'static str = "list_days";
     type Answer = Vec<Day>;
+}
+
+/// Asks for the numbers of a node's own days whose bills lack requests.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListIncompleteDays;
+
+impl PeerQuery for ListIncompleteDays {
+    const NAME: &'static str = "list_incomplete_days";
+    type Answer = BTreeSet<u64>;
 }
 
 /// Asks for the summary of a day.
@@ -113,8 +127,27 @@ impl Traffic {
         counts.totals().stats.tally.requests
     }
 
-    fn requests_today(&self) -> u64 {
-        self.requests_on(Timestamp::now().as_secs() / DAY_S)
+    fn incomplete_days(&self) -> BTreeSet<u64> {
+        self.store.incomplete_days(Timestamp::now().as_secs())
+    }
+
+    /// False if the copies that other members have fetched at intervals are surely up to date.
+    fn needs_hand_over(&self) -> bool {
+        let now_s = Timestamp::now().as_secs();
+        // Soon after midnight, the copies may lack the end of yesterday.
+        let copied_day = now_s.saturating_sub(INTERVAL_MAX.as_secs()) / DAY_S;
+        (copied_day..=now_s / DAY_S).any(|number| self.requests_on(number) > 0)
+            || !self.incomplete_days().is_empty()
+    }
+
+    /// Marks the copies of the days that a member has listed as incomplete.
+    fn mark_copies(&self, node: NodeId, numbers: &BTreeSet<u64>) -> io::Result<()> {
+        let now_s = Timestamp::now().as_secs();
+        for number in numbers.range((now_s / DAY_S).saturating_sub(DAYS_MAX)..) {
+            self.copies.mark_incomplete(node, *number, now_s)?;
+        }
+        self.update_disk_quota();
+        Ok(())
     }
 
     /// Adds up this node's traffic of a day, up to now. `None` if it has no statistics for that
@@ -218,6 +251,19 @@ impl<'a> Sharing<'a> {
         Ok(())
     }
 
+    /// Copies the days of a member that may never answer again, and marks the incomplete ones.
+    async fn take_over_from(&self, id: NodeId) -> anyhow::Result<()> {
+        self.copy_from(id).await?;
+        // Version 0.4.0 does not know this query.
+        let numbers = self.ask(id, ListIncompleteDays).await.unwrap_or_default();
+        if !numbers.is_empty() {
+            self.traffic
+                .run_blocking(move |traffic| traffic.mark_copies(id, &numbers))
+                .await??;
+        }
+        Ok(())
+    }
+
     /// Makes all other members copy a member's daily summaries. Members that fail keep older
     /// copies.
     async fn hand_over(&self, from: NodeId) {
@@ -229,7 +275,7 @@ impl<'a> Sharing<'a> {
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
         let copying = async {
             if to == self.cluster.identity.node_id {
-                self.copy_from(from).await
+                self.take_over_from(from).await
             } else {
                 self.ask(to, CopyDays(from)).await
             }
@@ -320,6 +366,15 @@ pub(super) async fn list_days(
     Ok(days)
 }
 
+/// Answers [`ListIncompleteDays`].
+pub(super) async fn list_incomplete_days(
+    traffic: Arc<Traffic>,
+    _: ListIncompleteDays,
+) -> Result<BTreeSet<u64>, String> {
+    let listing = traffic.run_blocking(Traffic::incomplete_days);
+    listing.await.map_err(|error| error.to_string())
+}
+
 /// Answers [`FetchDay`].
 pub(super) async fn fetch_day(
     (traffic, membership): Handles,
@@ -359,7 +414,7 @@ pub(super) async fn copy_days(
 ) -> Result<(), String> {
     let cluster = membership.require()?;
     Sharing::new(&traffic, &cluster)
-        .copy_from(from)
+        .take_over_from(from)
         .await
         .map_err(|error| error.to_string())
 }
@@ -380,16 +435,14 @@ pub(crate) async fn hand_over_before_removal(
     Sharing::new(traffic, cluster).hand_over(leaving).await;
 }
 
-/// Lets the other members copy today's statistics of this node, which may never start again.
+/// Lets the other members copy the newest statistics of this node, which may never start again.
 pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, cluster: &ClusterHandle) {
     // The disk may hang.
     let counting = tokio::time::timeout(
         HAND_OVER_TIMEOUT,
-        traffic.run_blocking(Traffic::requests_today),
+        traffic.run_blocking(Traffic::needs_hand_over),
     );
-    if let Ok(Ok(requests)) = counting.await
-        && requests > 0
-    {
+    if matches!(counting.await, Ok(Ok(true))) {
         Sharing::new(traffic, cluster)
             .hand_over(cluster.identity.node_id)
             .await;
@@ -419,6 +472,36 @@ mod tests {
             next_member(me, &others).unwrap()
         });
         assert_eq!(next, [5, 9, 2].map(NodeId));
+    }
+
+    #[test]
+    fn a_node_whose_only_minute_is_damaged_hands_over_the_mark() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [own, peer] = folders.each_ref().map(tempfile::TempDir::path);
+        let day = Day {
+            number: Timestamp::now().as_secs() / DAY_S - 3,
+            node: NodeId(7),
+            requests: 1,
+        };
+        let mut counts = Counts::default();
+        counts.count(&Record::default());
+        let from_s = day.number * DAY_S + 600;
+        let minute = counts.summary(Timestamp::range_from_secs(from_s..from_s + 60), Parts::ALL);
+        Traffic::for_tests(own).store.add_minute(&minute);
+        let peer = Traffic::for_tests(peer);
+        peer.store_copy(day, &minute.encode()).unwrap();
+        assert!(!Traffic::for_tests(own).needs_hand_over());
+
+        let file = journal::fuzzing::path(&own.join("minutes"), 0);
+        let bytes = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+        let damaged = Traffic::for_tests(own);
+        assert!(damaged.needs_hand_over());
+
+        peer.mark_copies(day.node, &damaged.incomplete_days())
+            .unwrap();
+        let copy = Summary::decode(&peer.copies.load(day).unwrap(), Parts::ALL).unwrap();
+        assert!(copy.has_incomplete_bill() && copy.requests() == 1);
     }
 
     #[test]

@@ -136,6 +136,13 @@ impl Summary {
         }
     }
 
+    /// Makes the bill say that requests are missing, and keeps its rows.
+    #[must_use]
+    pub fn with_incomplete_bill(mut self) -> Self {
+        self.bill.get_or_insert_default().is_incomplete = true;
+        self
+    }
+
     /// True if the summary has a bill in which requests are missing.
     #[must_use]
     pub fn has_incomplete_bill(&self) -> bool {
