@@ -3,6 +3,7 @@
 pub mod compose;
 mod endpoints;
 pub mod explain;
+pub mod index;
 pub mod install;
 mod known_keys;
 pub mod metrics;
@@ -62,6 +63,7 @@ use upstream::{
 
 use self::{
     endpoints::EndpointRoutes,
+    index::RouteIndex,
     known_keys::{Digest, KnownKeys},
     protected_headers::ProtectedHeaders,
     revocations::Revocations,
@@ -108,11 +110,16 @@ pub struct CompiledConfig {
     pub(crate) rate_secret: HashSecret,
     /// Finds the best match for one spelling of a request.
     pub router: Router,
+    /// Finds the routes near a pattern.
+    index: RouteIndex,
     /// When this node began to install the revision, in whole milliseconds.
     pub revision_at: Timestamp,
     /// Changes whenever a route is removed or replaced. The revision can't show this: while a
     /// change is staged on another node, two configs have the same revision.
     routes_version: u64,
+    /// Changes whenever a request may get another route, other protections or another target. Keys,
+    /// consumers and revocations only decide who passes a protection, so they leave it unchanged.
+    pub protections_version: u64,
     /// The number of routes that match raw paths.
     raw_routes: usize,
     /// The routes that the gateway adds itself for policies.
@@ -220,8 +227,10 @@ impl CompiledConfig {
             peppers: Vec::new(),
             rate_secret: HashSecret::default(),
             router: Router::new(hasher.clone()),
+            index: RouteIndex::default(),
             revision_at: Timestamp::EPOCH,
             routes_version: 0,
+            protections_version: 0,
             closed: OrdMap::new(),
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),

@@ -9,7 +9,7 @@ mod compiled;
 pub mod test_faults;
 
 pub use compiled::{
-    Action, CompiledConfig, CompiledRoute, Matched, TargetIdentity, compose, explain, install,
-    metrics, new_path, own_routes, paths, protected_headers, required, route, router, sinks, site,
-    tcp, teams,
+    Action, CompiledConfig, CompiledRoute, Matched, TargetIdentity, compose, explain, index,
+    install, metrics, new_path, own_routes, paths, protected_headers, required, route, router,
+    sinks, site, tcp, teams,
 };

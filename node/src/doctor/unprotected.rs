@@ -2,7 +2,7 @@
 
 use gateway_proxy::{CompiledConfig, Gateway};
 use model::{
-    Kind, Revision,
+    Kind,
     api::{FoundProblem, LossKind, ProblemKind, ProblemSubject},
 };
 
@@ -11,10 +11,10 @@ use super::{CheckContext, take_per_owner};
 /// The maximum number of pairs of routes that are reported.
 const PAIRS_MAX: usize = 50;
 
-/// The problems of the last examined revision.
+/// The problems of the last examined config. The default is right for the empty config.
 #[derive(Default)]
 pub(super) struct LastSearch {
-    revision: Revision,
+    protections_version: u64,
     problems: Vec<FoundProblem>,
 }
 
@@ -23,11 +23,9 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     };
     let mut cached = context.doctor.unprotected.lock();
-    // During a staged change, the node may serve a partial config under the number of the complete
-    // revision. Its result must not be cached.
-    if cached.revision != compiled.revision() && compiled.config().held_back.is_none() {
+    if cached.protections_version != compiled.protections_version {
         *cached = LastSearch {
-            revision: compiled.revision(),
+            protections_version: compiled.protections_version,
             problems: find(&compiled),
         };
     }

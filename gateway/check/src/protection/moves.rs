@@ -424,7 +424,8 @@ impl<'p> Moves<'p> {
 
             // The protected route may have only some of the hosts.
             let stem = &example[..example.len() - suffix.len()];
-            let guards = self.old.compiled.routes.values().filter(|route| {
+            let near = self.old.compiled.routes_near([(added.host, stem)]);
+            let guards = near.into_iter().filter(|route| {
                 let mut matches = route.matches.iter();
                 matches.any(|matcher| matcher.path.matches_any_case(stem)) && route.may_protect()
             });
@@ -524,7 +525,10 @@ pub(super) fn only_answers(route: &CompiledRoute) -> bool {
 /// Returns the upstreams that may no longer have a target in common with another one.
 fn separated_upstreams<'c>(before: &'c Config, after: &'c Config) -> BTreeSet<&'c Name> {
     let mut diffs = before.upstreams.diff(&after.upstreams);
-    if !diffs.any(|diff| matches!(diff, Diff::Put(_, Some(_), _))) {
+    let has_other_targets = diffs.any(
+        |diff| matches!(diff, Diff::Put(_, Some(old), new) if old.spec.targets != new.spec.targets),
+    );
+    if !has_other_targets {
         return BTreeSet::new();
     }
     let [old, new] = [before, after].map(bypasses::upstreams_by_target);

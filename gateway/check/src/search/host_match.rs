@@ -76,10 +76,13 @@ impl<'p> HostMatch<'p> {
         })
     }
 
-    /// Returns the host matches whose paths may overlap with this one's, on any host.
+    /// Returns at least the host matches that may overlap with this one, and none on other paths.
     pub(crate) fn rivals(&self) -> impl Iterator<Item = Self> {
-        let routes = self.compiled.routes.values();
+        let routes = self
+            .compiled
+            .routes_near([(self.host, self.path().start())]);
         routes
+            .into_iter()
             .flat_map(|route| Self::list(self.compiled, route))
             .filter(|other| other.path().may_overlap(self.path()))
     }

@@ -7,7 +7,7 @@ use model::HostPattern;
 
 use super::host_match::HostMatch;
 
-/// With more host matches, it is cheaper to index all routes than to find the ones near them.
+/// With more host matches, it is cheaper to index all routes than to compare the ones near them.
 const COMPARED_MAX: usize = 64;
 
 /// Host matches by the literal beginning of their paths in lower case, and then by their host.
@@ -27,7 +27,16 @@ impl<'p> HostMatchIndex<'p> {
         }
 
         let takes_all = others.len() > COMPARED_MAX;
-        for route in compiled.routes.values() {
+        let routes = if takes_all {
+            compiled.routes.values().collect()
+        } else {
+            compiled.routes_near(
+                others
+                    .iter()
+                    .map(|other| (other.host, other.path().start())),
+            )
+        };
+        for route in routes {
             // Paths come first, because the rest of a route is rarely in the CPU cache.
             let mut paths = route.matches.iter().map(|matcher| &matcher.path);
             let is_near = takes_all

@@ -87,6 +87,7 @@ pub(super) fn carry_over(
     // Both compiled configs have counted on from the same version, so they could have the same
     // number.
     next.access_version = active.access_version + 1;
+    next.protections_version = active.protections_version + 1;
     next
 }
 

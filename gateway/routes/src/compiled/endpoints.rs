@@ -60,7 +60,7 @@ fn index_keys(route: &CompiledRoute) -> Vec<PolicyAtHost> {
 }
 
 /// Returns the patterns that match a host, the most specific first.
-fn host_patterns(host: &str) -> Vec<String> {
+pub(super) fn host_patterns(host: &str) -> Vec<String> {
     let mut patterns = vec![host.to_owned()];
     for (position, _) in host.match_indices('.') {
         if position > 0 {

@@ -304,3 +304,26 @@ fn a_damaged_list_closes_only_its_policies_until_it_is_repaired() {
     config.contents.add_in_memory(&Holder(None), chunks);
     assert!(closed.install(&config).unwrap().closed_objects().is_empty());
 }
+
+#[test]
+fn the_version_of_protections_ignores_callers() {
+    let mut config = Config::default();
+    let mut compiled = CompiledConfig::empty();
+    for (kind, doc, is_new) in [
+        (Kind::Route, r#"{"respond":{"status":200}}"#, true),
+        (Kind::Consumer, "{}", false),
+        (Kind::Policy, r#"{"type":"api-key"}"#, true),
+        (
+            Kind::Upstream,
+            r#"{"targets":[{"address":"10.0.0.1:1"}]}"#,
+            true,
+        ),
+        (Kind::Requirement, r#"{"policies":["a"]}"#, true),
+    ] {
+        put(&mut config, kind, "a", doc);
+        let next = compiled.install(&config).unwrap();
+        let has_changed = next.protections_version != compiled.protections_version;
+        assert_eq!(has_changed, is_new, "{kind:?}");
+        compiled = next;
+    }
+}
