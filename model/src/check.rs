@@ -120,12 +120,9 @@ impl Violations {
 /// Returns all violations that `change` would introduce, except those in the settings of policies,
 /// which only the data plane knows. `catalog` says which objects policies name.
 ///
-/// The cost is proportional to the size of the change, with these exceptions: if an object is
-/// deleted, all possible references to it are checked; a new route is compared with the routes that
-/// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
-/// token or headers, all routes. If a registry changes, all upstreams are checked. If a team changes,
-/// its objects and the routes of all teams are checked. If the overrides of a group change, all
-/// consumers are checked.
+/// The cost follows the changed objects, and the objects that refer to them. A new route is also
+/// compared with the routes that may take the same requests. If a team changes, its objects and the
+/// routes of all teams are checked.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let after = config.with_ops(&change.ops);
     let violations = boundaries(&after, change, catalog);

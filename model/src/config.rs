@@ -6,7 +6,10 @@
 //! config. In exchange, a look-up is a little slower than in a normal map.
 
 mod alias;
+mod certificate_hosts;
 mod owners;
+mod references;
+mod users;
 
 use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
@@ -16,13 +19,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(crate) use self::alias::Aliases;
+pub use self::certificate_hosts::CertificateHosts;
 pub use crate::entry::{Difference, StoredObject};
 use crate::{
     AddressList, Certificate, Consumer, Entry, FloatingIp, Group, Key, KeyImport, Kind, Leases,
     Name, NamedSecret, Objects, Policy, PolicyFiles, Registry, Requirement, Revision, Revocation,
     RotatingKey, Route, Sink, Site, Sso, Switches, TcpRoute, Team, Upstream,
     files::Contents,
-    host_matches::{self, HostMatchIndex},
+    hash_index::HashIndex,
+    host_matches,
     key::{Keys, StoredKey},
     objects::Diff,
     requirement::{HostPrefix, RoutePolicies},
@@ -147,13 +152,19 @@ pub struct Config {
     /// The revision whose changes this config leaves out, because another node serves them first.
     pub held_back: Option<Revision>,
     /// Which requests each route takes, for finding overlaps.
-    pub(crate) host_matches: HostMatchIndex,
+    pub(crate) host_matches: HashIndex,
     /// Which connections each TCP route takes, for finding overlaps.
-    pub(crate) tcp_host_matches: HostMatchIndex,
+    pub(crate) tcp_host_matches: HashIndex,
+    /// The objects that refer to each object, without consumers and API keys.
+    pub(crate) users: HashIndex,
+    /// The consumers of each group.
+    pub(crate) group_members: HashIndex,
     /// The names of consumers by their aliases.
     pub(crate) consumer_aliases: Aliases,
     /// The names of groups by their aliases.
     pub(crate) group_aliases: Aliases,
+    /// The names of certificates by their hosts.
+    pub certificate_hosts: CertificateHosts,
     /// Which team each request belongs to.
     pub(crate) host_prefixes: LazyHostPrefixes,
 }
@@ -222,7 +233,7 @@ impl Config {
         let inserted = with_objects!([&mut self], kind, map => insert(map, &name, &stored),
             keys => self.insert_key(&name, &stored));
         match inserted {
-            Ok(()) => self.change_indexes(kind, &name, HostMatchIndex::insert, Aliases::insert),
+            Ok(()) => self.change_indexes(kind, &name, HashIndex::insert, Aliases::insert),
             Err(error) => {
                 self.unreadable
                     .insert((kind, name), UnreadableObject { stored, error });
@@ -232,7 +243,7 @@ impl Config {
 
     /// Removes an object. Returns true if it existed.
     pub fn remove(&mut self, kind: Kind, name: &Name) -> bool {
-        self.change_indexes(kind, name, HostMatchIndex::remove, Aliases::remove);
+        self.change_indexes(kind, name, HashIndex::remove, Aliases::remove);
         let is_removed = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
             keys => self.keys.remove(name.as_str()));
         let key = (kind, name.clone());
@@ -251,14 +262,21 @@ impl Config {
         Ok(())
     }
 
-    /// Adds an existing object to the index for its kind, or removes it from the index.
+    /// Adds an existing object to the indexes for its kind, or removes it from them.
     fn change_indexes(
         &mut self,
         kind: Kind,
         name: &Name,
-        change_host_matches: fn(&mut HostMatchIndex, &Name, &mut dyn Iterator<Item = u64>),
+        change_hashes: fn(&mut HashIndex, &Name, &mut dyn Iterator<Item = u64>),
         change_aliases: fn(&mut Aliases, &Name, &[String]),
     ) {
+        let mut terms = self.hash_terms(kind, name).into_iter();
+        if kind == Kind::Consumer {
+            change_hashes(&mut self.group_members, name, &mut terms);
+        } else {
+            change_hashes(&mut self.users, name, &mut terms);
+        }
+
         match kind {
             // The routes of controllers are not indexed. They may overlap with any route, because
             // the Gateway API defines their precedence.
@@ -266,18 +284,22 @@ impl Config {
             Kind::Route if let Some(entry) = self.routes.get(name) => {
                 let mut hashes =
                     host_matches::route_host_matches(&entry.spec).map(|host_match| host_match.hash);
-                change_host_matches(&mut self.host_matches, name, &mut hashes);
+                change_hashes(&mut self.host_matches, name, &mut hashes);
             }
             Kind::TcpRoute if let Some(entry) = self.tcp_routes.get(name) => {
                 let mut hashes = host_matches::tcp_route_host_matches(&entry.spec)
                     .map(|host_match| host_match.hash);
-                change_host_matches(&mut self.tcp_host_matches, name, &mut hashes);
+                change_hashes(&mut self.tcp_host_matches, name, &mut hashes);
             }
             Kind::Consumer if let Some(entry) = self.consumers.get(name) => {
                 change_aliases(&mut self.consumer_aliases, name, &entry.spec.aliases);
             }
             Kind::Group if let Some(entry) = self.groups.get(name) => {
                 change_aliases(&mut self.group_aliases, name, &entry.spec.aliases);
+            }
+            Kind::Certificate if let Some(entry) = self.certificates.get(name) => {
+                self.certificate_hosts
+                    .change(name, &entry.spec, change_aliases);
             }
             Kind::Team => self.host_prefixes = LazyHostPrefixes::default(),
             _ => {}
@@ -292,6 +314,7 @@ impl Config {
         let mut merged = Self {
             keys: newer.keys.clone(),
             consumers: newer.consumers.clone(),
+            group_members: newer.group_members.clone(),
             consumer_aliases: newer.consumer_aliases.clone(),
             revocations: newer.revocations.clone(),
             rotating_keys: newer.rotating_keys.clone(),

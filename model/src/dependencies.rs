@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Config, Kind, Name, PolicyCatalog, check};
 
+/// The kinds whose references are followed. Others would reach objects that a route does not use.
+/// For example, a group references each policy that it overrides.
+const FOLLOWED_KINDS: [Kind; 3] = [Kind::Requirement, Kind::Policy, Kind::Upstream];
+
 /// Follows the references in a config. It parses each policy once, however many routes use it.
 pub struct Dependencies<'c> {
     config: &'c Config,
@@ -57,12 +61,13 @@ impl<'c> Dependencies<'c> {
         for config in configs {
             if kind == Kind::Route {
                 // The host prefixes of a team decide which requests its routes get.
-                let is_changed = |team: &Name| changed.contains(&(Kind::Team, team.clone()));
-                affected.extend(config.routes_of_teams(is_changed).into_iter().cloned());
+                let teams = changed.iter().filter(|(kind, _)| *kind == Kind::Team);
+                let teams: BTreeSet<&Name> = teams.map(|(_, name)| name).collect();
+                affected.extend(config.routes_of_teams(&teams).into_iter().cloned());
             }
 
             let mut dependencies = Dependencies::new(config, catalog);
-            for name in config.names(kind) {
+            for name in find_candidates(config, kind, &changed) {
                 let used = dependencies.used_by(kind, &name);
                 if used.iter().any(|object| changed.contains(object)) {
                     affected.insert(name);
@@ -91,9 +96,7 @@ impl<'c> Dependencies<'c> {
 
         let mut used = BTreeSet::from([(kind, name.clone())]);
         while let Some((kind, name)) = pending.pop() {
-            // Following other kinds would reach objects that the route does not use. For example, a
-            // group references each policy that it overrides.
-            let is_followed = matches!(kind, Kind::Requirement | Kind::Policy | Kind::Upstream);
+            let is_followed = FOLLOWED_KINDS.contains(&kind);
             let is_new = used.insert((kind, name.clone()));
             if is_new && is_followed {
                 let references = self
@@ -105,6 +108,34 @@ impl<'c> Dependencies<'c> {
         }
         used.into_iter().collect()
     }
+}
+
+/// Returns the objects of a kind that may use a changed object, by following references backwards.
+fn find_candidates(config: &Config, wanted: Kind, changed: &BTreeSet<(Kind, Name)>) -> Vec<Name> {
+    let mut reached: BTreeSet<(Kind, &Name)> =
+        changed.iter().map(|(kind, name)| (*kind, name)).collect();
+    let mut pending = Vec::from_iter(reached.iter().copied());
+    while let Some((kind, name)) = pending.pop() {
+        // No route refers to the requirements that apply to it.
+        if kind == Kind::Requirement && wanted == Kind::Route {
+            return config.names(wanted);
+        }
+        for user in FOLLOWED_KINDS {
+            for user_name in config.users_of(user, kind, name) {
+                if reached.insert((user, user_name)) {
+                    pending.push((user, user_name));
+                }
+            }
+        }
+    }
+
+    let mut candidates = config.users_of_any(wanted, reached.iter().copied());
+    for (kind, name) in reached {
+        if kind == wanted && config.get(kind, name).is_some() {
+            candidates.insert(name);
+        }
+    }
+    candidates.into_iter().cloned().collect()
 }
 
 #[cfg(test)]

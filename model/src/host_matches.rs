@@ -6,14 +6,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::Hash,
-    sync::LazyLock,
 };
 
-use ahash::RandomState;
-use imbl::OrdSet;
-
 use crate::{
-    Name, Route, TcpRoute,
+    Route, TcpRoute,
+    hash_index::hash_with_random_key,
     route::{self, Match, PathMatch, Scheme},
     tcp_route,
 };
@@ -29,33 +26,6 @@ pub(crate) struct HostMatch<'r> {
     pub matching: &'r Match,
     /// The scheme of the requests, or `None` if the route takes both.
     pub scheme: Option<Scheme>,
-}
-
-/// Route names by host match hash. [`crate::Config`] keeps this index up to date, so that a new
-/// route only needs to be compared with routes that may match the same requests.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct HostMatchIndex(OrdSet<(u64, Name)>);
-
-impl HostMatchIndex {
-    pub(crate) fn insert(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
-        for hash in hashes {
-            self.0.insert((hash, name.clone()));
-        }
-    }
-
-    pub(crate) fn remove(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
-        for hash in hashes {
-            self.0.remove(&(hash, name.clone()));
-        }
-    }
-
-    /// Returns the names of the routes that have a host match with this hash.
-    pub(crate) fn routes_with(&self, hash: u64) -> impl Iterator<Item = &Name> {
-        self.0
-            .range((hash, Name::min())..)
-            .take_while(move |(host_match_hash, _)| *host_match_hash == hash)
-            .map(|(_, name)| name)
-    }
 }
 
 /// Returns all host matches of a route.
@@ -145,13 +115,6 @@ pub(crate) fn match_key(matching: &Match) -> impl Hash + Eq {
         headers,
         &matching.query,
     )
-}
-
-/// Hashes with a random per-process key, so that clients cannot provoke collisions while equal
-/// configurations still have equal host matches.
-fn hash_with_random_key(value: &impl Hash) -> u64 {
-    static RANDOM_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    RANDOM_KEY.hash_one(value)
 }
 
 #[cfg(test)]

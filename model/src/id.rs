@@ -107,7 +107,7 @@ impl Name {
     }
 }
 
-fn is_valid_name(bytes: &[u8]) -> bool {
+pub(crate) fn is_valid_name(bytes: &[u8]) -> bool {
     let is_allowed = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
     let has_valid_ends = bytes.first().is_some_and(u8::is_ascii_alphanumeric)
         && bytes.last().is_some_and(u8::is_ascii_alphanumeric);

@@ -32,6 +32,7 @@ pub mod feature;
 pub mod files;
 pub mod floating_ip;
 pub mod gate;
+mod hash_index;
 mod hexadecimal;
 mod host_matches;
 mod host_pattern;

@@ -87,6 +87,23 @@ impl<T: 'static> Objects<T> {
             .map(|(name, entry)| (name, downcast(entry)))
     }
 
+    /// Returns the existing objects with these names, in the same order.
+    pub fn select<'n>(&self, names: impl IntoIterator<Item = &'n Name>) -> Vec<(&Name, &Entry<T>)> {
+        names
+            .into_iter()
+            .filter_map(|name| self.get_key_value(name))
+            .collect()
+    }
+
+    /// Returns the objects whose names begin with `prefix`.
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Vec<(&Name, &Entry<T>)> {
+        self.map
+            .range::<_, str>((Bound::Included(prefix), Bound::Unbounded))
+            .take_while(|(name, _)| name.as_str().starts_with(prefix))
+            .map(|(name, entry)| (name, downcast(entry)))
+            .collect()
+    }
+
     /// True if there is an object with this name.
     pub fn contains_key(&self, name: &(impl Borrow<str> + ?Sized)) -> bool {
         self.map.contains_key::<str>(name.borrow())

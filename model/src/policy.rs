@@ -1,10 +1,12 @@
 //! Policies: named request-handling settings that routes can share. Only the data plane knows what
 //! the settings of each type mean.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Kind, Name, ObjectSchema, rotating_key::KeyAlgorithm};
+use crate::{Kind, Name, ObjectSchema, id::is_valid_name, rotating_key::KeyAlgorithm};
 
 /// The maximum number of policies of a route, or of a step of a composition.
 pub(crate) const POLICIES_MAX: usize = 32;
@@ -24,6 +26,29 @@ impl Policy {
     /// True if the policy has `shadow: true`, so that it refuses nothing and protects nothing.
     pub fn is_shadow(&self) -> bool {
         self.body.get("shadow").is_some_and(|value| *value == true)
+    }
+
+    /// Returns the texts by which the policy can refer to an object: its keys and string values at
+    /// any depth, and the secrets in its expressions.
+    pub fn possible_names(&self) -> BTreeSet<&str> {
+        let mut names: BTreeSet<&str> = self.body.keys().map(String::as_str).collect();
+        let mut pending: Vec<&Value> = self.body.values().collect();
+        while let Some(value) = pending.pop() {
+            match value {
+                Value::Array(values) => pending.extend(values),
+                Value::Object(fields) => {
+                    names.extend(fields.keys().map(String::as_str));
+                    pending.extend(fields.values());
+                }
+                Value::String(text) => {
+                    names.insert(text.as_str());
+                    names.extend(base::secret_calls::find_names(text));
+                }
+                _ => {}
+            }
+        }
+        names.retain(|name| is_valid_name(name.as_bytes()));
+        names
     }
 
     /// Returns the first field that contains this string value, at any depth.
@@ -48,7 +73,8 @@ impl Policy {
 ///
 /// The methods return `None` if the type is unknown, or if the settings can't be parsed.
 pub trait PolicyCatalog {
-    /// Returns the objects that the policy references.
+    /// Returns the objects that the policy references. Their names are among its
+    /// [possible names](Policy::possible_names).
     fn references(&self, policy: &Policy) -> Option<Vec<Reference>>;
 
     /// Returns which credentials the policy accepts and issues.

@@ -1,8 +1,7 @@
 //! Finds the routes on which a change can alter how policies work together.
 //!
-//! `model::Dependencies` answers a wider question: it visits every route, and also follows
-//! upstreams and secrets. This search runs for each `apply`, so it visits all routes only if a
-//! policy, a requirement or a team is affected.
+//! `model::Dependencies` answers a wider question: it also follows upstreams and secrets. This
+//! search visits all routes only if a requirement or a required policy changes.
 
 use std::{
     cell::RefCell,
@@ -28,6 +27,10 @@ pub(crate) struct Affected<'c> {
     pub(crate) kinds: PolicyKinds<'c>,
     /// The routes that the change puts, and the routes whose policies it changes.
     pub(crate) routes: Vec<(&'c Name, &'c Entry<Route>)>,
+    /// The policies that the change edits, also through other objects.
+    pub(crate) changed_policies: BTreeSet<Name>,
+    /// Has the other policies, unless they differ from the config.
+    reusable: Option<&'c CompiledConfig>,
     /// A cache, so that each policy is compiled at most once. `None` for an invalid policy.
     compiled: RefCell<BTreeMap<Name, Option<Arc<GroupedPolicy>>>>,
 }
@@ -38,22 +41,17 @@ impl<'c> Affected<'c> {
     pub(crate) fn new(
         kinds: PolicyKinds<'c>,
         ops: &[Op],
-        compiled: Option<&CompiledConfig>,
+        compiled: Option<&'c CompiledConfig>,
     ) -> Self {
         let changed_policies = find_changed_policies(kinds.catalog, kinds.config, ops);
         let routes = find_affected_routes(kinds.config, ops, &changed_policies);
 
-        let reusable = compiled
-            .iter()
-            .flat_map(|compiled| &compiled.policies)
-            .filter(|(name, _)| !changed_policies.contains(name));
-        let policies = reusable
-            .map(|(name, policy)| (name.clone(), Some(policy.clone())))
-            .collect();
         Self {
+            changed_policies: changed_policies.into_iter().cloned().collect(),
             kinds,
             routes,
-            compiled: RefCell::new(policies),
+            reusable: compiled,
+            compiled: RefCell::default(),
         }
     }
 
@@ -82,12 +80,19 @@ impl<'c> Affected<'c> {
     }
 
     /// Returns a policy, which is compiled at its first use. Returns `None` if it is missing or
-    /// invalid, which other checks report.
+    /// invalid, which other checks report. It may lack the variants of groups.
     pub(crate) fn policy(&self, name: &Name) -> Option<Arc<GroupedPolicy>> {
+        if !self.changed_policies.contains(name)
+            && let Some(reusable) = self.reusable
+            && let Some(policy) = reusable.policies.get(name)
+        {
+            return Some(policy.clone());
+        }
+
         let PolicyKinds { catalog, config } = self.kinds;
         let compile = || {
             let spec = &config.policies.get(name)?.spec;
-            GroupedPolicy::build(name, spec, None, Compiler::check(catalog, config))
+            GroupedPolicy::build_sample(name, spec, Compiler::check(catalog, config))
                 .ok()
                 .map(Arc::new)
         };
@@ -130,26 +135,10 @@ fn find_affected_routes<'c>(
 
     let changed_teams: BTreeSet<&Name> = changed_names(ops, Kind::Team).collect();
     let mut changed_routes: BTreeSet<&Name> = changed_names(ops, Kind::Route).collect();
-    changed_routes.extend(config.routes_of_teams(|team| changed_teams.contains(team)));
-    if changed_policies.is_empty() {
-        return changed_routes
-            .iter()
-            .filter_map(|name| config.routes.get_key_value(*name))
-            .collect();
-    }
-
-    let has_changed_policy = |name: &Name, route: &Route| {
-        config
-            .all_policies_of(name, route)
-            .any(|name| changed_policies.contains(name))
-    };
-    config
-        .routes
-        .iter()
-        .filter(|(name, entry)| {
-            changed_routes.contains(name) || has_changed_policy(name, &entry.spec)
-        })
-        .collect()
+    changed_routes.extend(config.routes_of_teams(&changed_teams));
+    let users = config.routes_with_policies(changed_policies);
+    changed_routes.extend(users.into_iter().map(|(name, _)| name));
+    config.routes.select(changed_routes)
 }
 
 /// Returns the policies that refer to a changed object whose kind is in `kinds`.
@@ -164,23 +153,7 @@ pub(crate) fn dependent_policies<'c>(
         .map(Op::target)
         .filter(|(kind, _)| kinds.contains(kind))
         .collect();
-    if changed.is_empty() {
-        return BTreeSet::new();
-    }
-
-    let is_dependent = |policy: &model::Policy| {
-        catalog
-            .references(policy)
-            .iter()
-            .flatten()
-            .any(|reference| changed.contains(&(reference.kind, &reference.name)))
-    };
-    after
-        .policies
-        .iter()
-        .filter(|(_, entry)| is_dependent(&entry.spec))
-        .map(|(name, _)| name)
-        .collect()
+    after.policies_using(&changed, catalog)
 }
 
 /// Returns the references in the deny lists of a policy.

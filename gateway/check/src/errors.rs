@@ -17,7 +17,7 @@ mod sinks;
 mod takeovers;
 pub(crate) mod undone_policies;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::clock::Timestamp;
 use gateway_core::{support::violations::Violations, tls};
@@ -51,8 +51,7 @@ const REFERENCED_KINDS: [Kind; 5] = [
 
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
-/// addresses. The time is proportional to the change, plus one look at each group for each changed
-/// policy.
+/// addresses. The time follows the changed objects and their users.
 pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
     // The base revision is checked elsewhere. This applies the change in any case.
     let after = config.with_ops(&change.ops);
@@ -103,6 +102,7 @@ fn find_violations(
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
     let mut policies_to_check = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
+    let mut overrides_to_check = BTreeMap::<&Name, Vec<&Name>>::new();
     let mut must_check_sinks = false;
     pem::check_kubeconfigs(config, after, &change.ops, input, &mut violations);
     for op in &change.ops {
@@ -123,8 +123,9 @@ fn find_violations(
             Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies_to_check.extend([name]),
             Kind::Group => {
-                let overridden = check_group(after, name, &mut violations);
-                policies_to_check.extend(overridden);
+                for policy in check_group(after, name, &mut violations) {
+                    overrides_to_check.entry(policy).or_default().push(name);
+                }
             }
             Kind::Route => check_route(catalog, config, after, name, &mut violations),
             Kind::TcpRoute => {
@@ -152,7 +153,11 @@ fn find_violations(
     }
 
     for name in policies_to_check {
-        check_policy(catalog, after, name, &mut violations);
+        let groups = after.overrides_of(name).map(|(group, _)| group);
+        overrides_to_check.insert(name, groups.collect());
+    }
+    for (name, groups) in overrides_to_check {
+        check_policy(catalog, after, name, &groups, &mut violations);
     }
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if must_check_sinks {
@@ -175,7 +180,7 @@ fn find_violations(
     if input != Input::Restored {
         shared_keys::check(catalog, config, after, &change.ops, &mut violations);
         public_issuers::check(config, &affected, &mut violations);
-        rotated_keys::check(catalog, after, &change.ops, &mut violations);
+        rotated_keys::check(catalog, [config, after], &change.ops, &mut violations);
     }
     if violations.is_empty() && input == Input::New {
         closed_policies::check(config, &affected, &change.ops, &mut violations);
@@ -318,24 +323,25 @@ fn check_users_of_secrets(
     violations: &mut Violations,
 ) {
     let changed_secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
-    if changed_secrets.is_empty() {
-        return;
+    let secrets = changed_secrets.iter().map(|name| (Kind::Secret, *name));
+    for name in after.users_of_any(Kind::Upstream, secrets) {
+        check_upstream(after, name, violations);
     }
-
-    for (name, entry) in &after.upstreams {
-        if install::names_any(&entry.spec.secret_references(), &changed_secrets) {
-            check_upstream(after, name, violations);
-        }
-    }
-    for (name, entry) in install::routes_with_secrets(after, &changed_secrets) {
+    for (name, entry) in after.routes_using(Kind::Secret, &changed_secrets) {
         if let Err(errors) = install::compile_route(catalog, name, entry, after) {
             violations.extend(errors);
         }
     }
 }
 
-/// Checks a policy and its overrides by groups.
-fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut Violations) {
+/// Checks a policy and its overrides by these groups.
+fn check_policy(
+    catalog: &Catalog,
+    after: &Config,
+    name: &Name,
+    groups: &[&Name],
+    violations: &mut Violations,
+) {
     let Some(entry) = after.policies.get(name) else {
         return;
     };
@@ -359,8 +365,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         }
     }
 
-    for (group, group_entry) in &after.groups {
-        if let Some(fields) = group_entry.spec.policies.get(name)
+    for &group in groups {
+        if let Some(fields) = after.override_of(name, group)
             && let Err(errors) = build_override(name, &entry.spec, group, fields, compiler)
         {
             violations.extend(errors);
@@ -404,13 +410,15 @@ fn check_routes_of_policies(
 
     let policy_type =
         |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
-    let is_retyped = |name: &Name| {
-        changed_policies.contains(name) && policy_type(before, name) != policy_type(after, name)
+    let mut retyped = changed_policies;
+    retyped.retain(|name| policy_type(before, name) != policy_type(after, name));
+    let is_retyped = |name: &Name| retyped.contains(name);
+    let routes = if requirements.is_empty() {
+        after.routes_with_policies(&retyped)
+    } else {
+        after.routes.iter().collect()
     };
-    if requirements.is_empty() && !changed_policies.iter().copied().any(is_retyped) {
-        return;
-    }
-    for (name, entry) in &after.routes {
+    for (name, entry) in routes {
         let is_affected = if entry.spec.kubernetes.is_some() {
             // A route from Kubernetes never blocks a requirement: it answers 500 if it does not
             // fit.

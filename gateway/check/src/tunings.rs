@@ -21,6 +21,7 @@ pub(crate) type Tunings<'o> = BTreeSet<(Kind, &'o Name)>;
 pub(crate) fn find<'o>(catalog: &Catalog, configs: [&Config; 2], ops: &'o [Op]) -> Tunings<'o> {
     let is_tuned = |&(kind, name): &(Kind, &Name)| match kind {
         Kind::Policy => is_tuned_policy(catalog, configs, name),
+        Kind::Group => is_tuned_group(configs, name),
         Kind::Upstream => is_tuned_upstream(configs, name),
         _ => false,
     };
@@ -80,6 +81,19 @@ fn is_equal_but_for_amounts(old: &Value, new: &Value) -> bool {
         (Value::String(old), Value::String(new)) if is_amount(old) && is_amount(new) => true,
         _ => old == new,
     }
+}
+
+/// The checks of routes read only whether any group overrides a policy.
+fn is_tuned_group(configs: [&Config; 2], name: &Name) -> bool {
+    let versions = configs.map(|config| config.groups.get(name));
+    versions
+        .into_iter()
+        .flatten()
+        .flat_map(|entry| entry.spec.policies.keys())
+        .all(|policy| {
+            let is_overridden = |config: &Config| config.overrides_of(policy).next().is_some();
+            configs.into_iter().all(is_overridden)
+        })
 }
 
 /// The checks of routes read which servers an upstream has and what it sends to them, but not how
@@ -151,6 +165,14 @@ mod tests {
     fn an_amount_that_a_policy_declares_is_no_tuning() {
         let [old, new] = ["1KiB", "2KiB"].map(|max| json!({"type": "body-limit", "max": max}));
         assert!(!is_tuning(Kind::Policy, &old, &new));
+    }
+
+    #[test]
+    fn a_group_is_no_tuning_if_it_adds_the_first_override_or_removes_the_last() {
+        let with = |cost: u32| json!({"policies": {"limit": {"cost": cost}}});
+        assert!(is_tuning(Kind::Group, &with(1), &with(2)));
+        assert!(!is_tuning(Kind::Group, &json!({}), &with(1)));
+        assert!(!is_tuning(Kind::Group, &with(1), &json!({})));
     }
 
     #[test]

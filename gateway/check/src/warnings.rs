@@ -15,9 +15,7 @@ use std::collections::BTreeSet;
 use base::clock::Timestamp;
 use gateway_core::support::violations::Violations;
 use gateway_routes::CompiledConfig;
-use model::{
-    Config, Kind, Name, Op, PolicyCatalog, Visibility, api::Unprotected, check::foreign_syntax,
-};
+use model::{Config, Kind, Name, Op, Visibility, api::Unprotected, check::foreign_syntax};
 use policy::Catalog;
 
 use crate::{
@@ -104,7 +102,11 @@ fn policy_warnings(
     warnings.extend(capped(idle_caches::warnings(affected)));
     warnings.extend(capped(needs::missing_facts(affected, installed)));
     warnings.extend(capped(needs::missing_http2(affected, route_ops)));
-    warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
+    warnings.extend(capped(removed_headers::warnings(
+        affected,
+        installed,
+        view.compiled,
+    )));
     warnings.extend(capped(idle_policies::warnings(affected)));
     warnings.extend(capped(bypassed_rules::warnings(affected)));
     warnings
@@ -155,18 +157,14 @@ fn unused_host_prefix_warnings(after: &Config, changed: &Changed<'_>) -> Vec<Str
 
 /// Warns about the changed address lists that no policy names, as after a typing error.
 fn unused_list_warnings(catalog: &Catalog, after: &Config, changed: &Changed<'_>) -> Vec<String> {
-    let mut unused: BTreeSet<&Name> = after.address_lists.keys().collect();
-    unused.retain(|name| changed.contains(&(Kind::AddressList, *name)));
-    for entry in after.policies.values() {
-        if unused.is_empty() {
-            break;
-        }
-        for reference in catalog.references(&entry.spec).unwrap_or_default() {
-            if reference.kind == Kind::AddressList {
-                unused.remove(&reference.name);
-            }
-        }
-    }
+    let is_unused = |name: &&Name| {
+        let list = BTreeSet::from([(Kind::AddressList, *name)]);
+        after.address_lists.contains_key(*name) && after.policies_using(&list, catalog).is_empty()
+    };
+    let lists = changed
+        .iter()
+        .filter(|(kind, _)| *kind == Kind::AddressList);
+    let unused = lists.map(|(_, name)| *name).filter(is_unused);
 
     let describe = |name: &Name| {
         format!(
@@ -174,5 +172,5 @@ fn unused_list_warnings(catalog: &Catalog, after: &Config, changed: &Changed<'_>
              or `allow` of an `ip` policy"
         )
     };
-    unused.into_iter().map(describe).collect()
+    unused.map(describe).collect()
 }

@@ -320,6 +320,16 @@ impl PolicyCatalog for Catalog {
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
         let policy_type = self.get(&policy.kind)?;
         let mut references = (policy_type.references)(policy)?;
+        debug_assert!(
+            {
+                let names = policy.possible_names();
+                references
+                    .iter()
+                    .all(|used| names.contains(used.name.as_str()))
+            },
+            "a policy of type {} refers to an object that it does not name",
+            policy.kind
+        );
 
         // Add the secrets that the policy's expressions name, as in `secret('NAME')`.
         let fields = policy.body.clone().into();

@@ -223,15 +223,6 @@ impl CompiledUpstream {
             .sum()
     }
 
-    /// True if the upstream uses any of these client certificates.
-    pub fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
-        self.spec
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.certificate.as_ref())
-            .is_some_and(|certificate| certificates.contains(certificate))
-    }
-
     /// Returns [`Self::targets_changed_at`] for the next version, which has this config and these
     /// endpoints.
     fn next_targets_changed_at(

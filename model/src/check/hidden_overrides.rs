@@ -81,12 +81,14 @@ fn check_edited_groups(
     });
     let is_edited =
         |group: &Name| old_overrides(group).is_some_and(|old| Some(old) != new_overrides(group));
-    if !change.put_names(Kind::Group).any(is_edited) {
-        return;
-    }
+    let edited_groups = change
+        .put_names(Kind::Group)
+        .filter(|group| is_edited(group))
+        .map(|group| (Kind::Group, group));
+    let members = after.users_of_any(Kind::Consumer, edited_groups);
 
     let mut reported = BTreeSet::new();
-    for (name, entry) in &after.consumers {
+    for (name, entry) in after.consumers.select(members) {
         for hidden in find_hidden(after, &entry.spec) {
             let Hidden {
                 policy,

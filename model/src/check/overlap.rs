@@ -11,7 +11,8 @@ use ahash::HashSet;
 use super::Violations;
 use crate::{
     Change, Config, Kind, Name, Violation, ViolationKind,
-    host_matches::{self, HostMatch, HostMatchIndex, TcpHostMatch},
+    hash_index::HashIndex,
+    host_matches::{self, HostMatch, TcpHostMatch},
 };
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
@@ -67,14 +68,14 @@ fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
 
 /// Returns the other routes that may have the same host match as the new route `name`.
 fn other_routes<'c>(
-    host_matches: &'c HostMatchIndex,
+    host_matches: &'c HashIndex,
     hash: u64,
     name: &Name,
     written: &HashSet<&Name>,
 ) -> impl Iterator<Item = &'c Name> {
     // If both routes are new, only the one with the later name reports the overlap.
     host_matches
-        .routes_with(hash)
+        .names_with(hash)
         .filter(move |other| *other != name && (!written.contains(other) || name > *other))
 }
 

@@ -6,9 +6,7 @@ use serde_json::{Map, Value};
 
 use super::Violations;
 use crate::{
-    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Registry, Requirement, Route, Sink, Site, Sso, TcpRoute, Upstream, Visibility, key::StoredKey,
-    policy::Reference, suggest, text_or_secret,
+    Change, Config, Kind, Name, Op, Policy, PolicyCatalog, Visibility, policy::Reference, suggest,
 };
 
 /// The maximum number of missing objects in a change for which a similar name is searched.
@@ -17,146 +15,6 @@ const SUGGESTIONS_MAX: usize = 10;
 const USES_SHOWN_MAX: usize = 3;
 /// The lengths of the groups of digits in a UUID.
 const UUID_GROUP_LENGTHS: [usize; 5] = [8, 4, 4, 4, 12];
-
-fn route_references(route: &Route) -> Vec<Reference> {
-    let mut references = Reference::list("policies", Kind::Policy, &route.policies);
-    if let Some(name) = &route.upstream {
-        references.push(Reference::new("upstream", Kind::Upstream, name));
-    }
-    if let Some(name) = &route.site {
-        references.push(Reference::new("site", Kind::Site, name));
-    }
-    if let Some(canary) = &route.canary {
-        references.push(Reference::new(
-            "canary.upstream",
-            Kind::Upstream,
-            &canary.upstream,
-        ));
-    }
-    for (index, split) in route.upstreams.iter().enumerate() {
-        if let Some(name) = &split.upstream {
-            let field = format!("upstreams[{index}].upstream");
-            references.push(Reference::new(field, Kind::Upstream, name));
-        }
-    }
-    for (index, mirror) in route.mirror.iter().enumerate() {
-        let field = format!("mirror[{index}].upstream");
-        references.push(Reference::new(field, Kind::Upstream, &mirror.upstream));
-    }
-
-    for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-        let field = format!("compose.steps.{name}.policies");
-        references.extend(Reference::list(&field, Kind::Policy, &step.policies));
-        let field = format!("compose.steps.{name}.upstream");
-        references.push(Reference::new(field, Kind::Upstream, &step.upstream));
-    }
-
-    references.extend(route.secret_references());
-    references
-}
-
-fn tcp_route_references(route: &TcpRoute) -> Vec<Reference> {
-    let mut references = Vec::new();
-    if let Some(name) = &route.upstream {
-        references.push(Reference::new("upstream", Kind::Upstream, name));
-    }
-    for (index, split) in route.upstreams.iter().enumerate() {
-        let field = format!("upstreams[{index}].upstream");
-        references.push(Reference::new(field, Kind::Upstream, &split.upstream));
-    }
-    references
-}
-
-fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
-    let mut references = Vec::new();
-    if let Some(tls) = &upstream.tls
-        && let Some(name) = &tls.certificate
-    {
-        references.push(Reference::new("tls.certificate", Kind::Certificate, name));
-    }
-    for (index, target) in upstream.targets.iter().enumerate() {
-        if let Some(name) = &target.registry {
-            let field = format!("targets[{index}].registry");
-            references.push(Reference::new(field, Kind::Registry, name));
-        }
-    }
-    references.extend(upstream.secret_references());
-    references
-}
-
-/// Returns a registry's references. They don't include `gateway_api.uses`, which only grants
-/// permissions, so its objects need not exist.
-fn registry_references(registry: &Registry) -> Vec<Reference> {
-    let mut references = Vec::new();
-    if let Some(name) = &registry.kubeconfig {
-        references.push(Reference::new("kubeconfig", Kind::Secret, name));
-    }
-    if let Some(name) = &registry.token {
-        references.push(Reference::new("token", Kind::Secret, name));
-    }
-    references
-}
-
-fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
-    let Some(acme) = &certificate.acme else {
-        return Vec::new();
-    };
-
-    let mut references = Vec::new();
-    if let Some(account) = &acme.external_account {
-        let field = "acme.external_account.secret";
-        references.push(Reference::new(field, Kind::Secret, &account.secret));
-    }
-    if let Some(dns) = &acme.dns
-        && let Some(secret) = &dns.secret
-    {
-        references.push(Reference::new("acme.dns.secret", Kind::Secret, secret));
-    }
-    references
-}
-
-fn site_references(site: &Site) -> Vec<Reference> {
-    let names = site.staging.iter();
-    Vec::from_iter(names.map(|name| Reference::new("staging", Kind::Site, name)))
-}
-
-fn key_references(key: &StoredKey) -> Vec<Reference> {
-    vec![Reference::new("consumer", Kind::Consumer, &key.consumer)]
-}
-
-fn consumer_references(consumer: &Consumer) -> Vec<Reference> {
-    Reference::list("groups", Kind::Group, &consumer.groups)
-}
-
-fn group_references(group: &Group) -> Vec<Reference> {
-    group
-        .policies
-        .keys()
-        .map(|name| Reference::new(format!("policies.{name}"), Kind::Policy, name))
-        .collect()
-}
-
-fn requirement_references(requirement: &Requirement) -> Vec<Reference> {
-    Reference::list("policies", Kind::Policy, &requirement.policies)
-}
-
-fn sink_references(sink: &Sink) -> Vec<Reference> {
-    let mut references = text_or_secret::references("headers", &sink.headers);
-    if let Some(path) = sink.path.secret() {
-        references.push(Reference::new("path.secret", Kind::Secret, &path.secret));
-    }
-    references.push(Reference::new("upstream", Kind::Upstream, &sink.upstream));
-    references
-}
-
-fn sso_references(sso: &Sso) -> Vec<Reference> {
-    if let Some(client) = &sso.client
-        && let Some(secret) = &client.secret
-    {
-        return vec![Reference::new("client.secret", Kind::Secret, secret)];
-    }
-    Vec::new()
-}
 
 /// Returns a policy's references. If its settings can't be parsed, any of the `candidates` whose
 /// name occurs in them counts as referenced.
@@ -231,73 +89,6 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
     }
 }
 
-/// Calls `visit` with the references of all objects of a kind, or of the object with this name.
-/// The references of a policy depend on its type, so the caller provides `references_of_policy`.
-fn for_each_reference(
-    config: &Config,
-    kind: Kind,
-    name: Option<&Name>,
-    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
-    mut visit: impl FnMut(&Name, Vec<Reference>),
-) {
-    let visit = &mut visit;
-    match kind {
-        Kind::Route => scan(&config.routes, name, route_references, visit),
-        Kind::TcpRoute => scan(&config.tcp_routes, name, tcp_route_references, visit),
-        Kind::Consumer => scan(&config.consumers, name, consumer_references, visit),
-        Kind::Group => scan(&config.groups, name, group_references, visit),
-        Kind::Key => scan_keys(config, name, visit),
-        Kind::Upstream => scan(&config.upstreams, name, upstream_references, visit),
-        Kind::Policy => scan(&config.policies, name, references_of_policy, visit),
-        Kind::Sink => scan(&config.sinks, name, sink_references, visit),
-        Kind::Requirement => scan(&config.requirements, name, requirement_references, visit),
-        Kind::Certificate => scan(&config.certificates, name, certificate_references, visit),
-        Kind::Sso => scan(&config.sso, name, sso_references, visit),
-        Kind::Registry => scan(&config.registries, name, registry_references, visit),
-        Kind::Site => scan(&config.sites, name, site_references, visit),
-        Kind::Secret
-        | Kind::KeyImport
-        | Kind::Revocation
-        | Kind::RotatingKey
-        | Kind::Schema
-        | Kind::RuleSet
-        | Kind::AddressList
-        | Kind::FloatingIp
-        | Kind::Team => {}
-    }
-}
-
-/// Calls `visit` with the references of all `objects`, or of the object with this name.
-fn scan<T: 'static>(
-    objects: &Objects<T>,
-    name: Option<&Name>,
-    references: impl Fn(&T) -> Vec<Reference>,
-    visit: &mut dyn FnMut(&Name, Vec<Reference>),
-) {
-    if let Some(name) = name {
-        if let Some(entry) = objects.get(name) {
-            visit(name, references(&entry.spec));
-        }
-    } else {
-        for (name, entry) in objects {
-            visit(name, references(&entry.spec));
-        }
-    }
-}
-
-/// Like [`scan`], for API keys, which have their own table.
-fn scan_keys(config: &Config, name: Option<&Name>, visit: &mut dyn FnMut(&Name, Vec<Reference>)) {
-    if let Some(name) = name {
-        if let Some(key) = config.keys.get(name.as_str()) {
-            visit(&key.name(), key_references(key));
-        }
-    } else {
-        for key in config.keys.iter() {
-            visit(&key.name(), key_references(key));
-        }
-    }
-}
-
 /// Returns the objects that an object refers to.
 pub(crate) fn references_of(
     config: &Config,
@@ -318,12 +109,23 @@ pub(super) fn find(
     name: &Name,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<Reference> {
-    let mut found = Vec::new();
-    let references_of_policy =
-        |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    let collect = |_: &Name, references: Vec<Reference>| found = references;
-    for_each_reference(config, kind, Some(name), &references_of_policy, collect);
-    found
+    find_or_guess(config, kind, name, catalog, &BTreeSet::new())
+}
+
+/// Like [`find`], with `candidates` for [`policy_references`].
+fn find_or_guess(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    catalog: &dyn PolicyCatalog,
+    candidates: &BTreeSet<(Kind, Name)>,
+) -> Vec<Reference> {
+    match kind {
+        Kind::Policy if let Some(entry) = config.policies.get(name) => {
+            policy_references(&entry.spec, catalog, candidates)
+        }
+        _ => config.references(kind, name),
+    }
 }
 
 /// Returns the kinds of the objects that refer to an upstream.
@@ -333,17 +135,16 @@ pub(super) fn kinds_using(
     catalog: &dyn PolicyCatalog,
 ) -> BTreeSet<Kind> {
     let candidates = BTreeSet::from([(Kind::Upstream, upstream.clone())]);
-    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &candidates);
     let mut kinds = BTreeSet::new();
     for &kind in referring_kinds(Kind::Upstream) {
-        let collect = |_: &Name, references: Vec<Reference>| {
-            for reference in references {
-                if reference.kind == Kind::Upstream && reference.name == *upstream {
-                    kinds.insert(kind);
-                }
-            }
-        };
-        for_each_reference(config, kind, None, &references_of_policy, collect);
+        let is_used = config.users_of(kind, Kind::Upstream, upstream).any(|user| {
+            find_or_guess(config, kind, user, catalog, &candidates)
+                .iter()
+                .any(|used| used.kind == Kind::Upstream && used.name == *upstream)
+        });
+        if is_used {
+            kinds.insert(kind);
+        }
     }
     kinds
 }
@@ -352,11 +153,9 @@ pub(super) fn kinds_using(
 /// the whole path, such as `policies.hooks.secrets[0]`.
 pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {
     let mut outside = Vec::new();
-    let references_of_policy =
-        |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     for kind in Kind::ALL {
-        let collect = |name: &Name, references: Vec<Reference>| {
-            for reference in references {
+        for name in config.names_after(kind, "") {
+            for reference in find(config, kind, &name, catalog) {
                 let is_stored_apart = reference.kind.has_files()
                     && config.get(reference.kind, &reference.name).is_none();
                 if reference.kind.is_in_documents() && !is_stored_apart {
@@ -365,8 +164,7 @@ pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<R
                 let field = format!("{}.{name}.{}", kind.plural(), reference.field);
                 outside.push(Reference { field, ..reference });
             }
-        };
-        for_each_reference(config, kind, None, &references_of_policy, collect);
+        }
     }
     outside
 }
@@ -378,28 +176,8 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
         .values()
         .map(|sink| sink.spec.upstream.clone())
         .collect();
-    if upstreams.is_empty() {
-        return upstreams;
-    }
-
-    let candidates: BTreeSet<(Kind, Name)> = upstreams
-        .iter()
-        .map(|name| (Kind::Upstream, name.clone()))
-        .collect();
-    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &candidates);
-    for &kind in referring_kinds(Kind::Upstream) {
-        if kind == Kind::Sink {
-            continue;
-        }
-        let remove_used = |_: &Name, references: Vec<Reference>| {
-            for reference in references {
-                if reference.kind == Kind::Upstream {
-                    upstreams.remove(&reference.name);
-                }
-            }
-        };
-        for_each_reference(config, kind, None, &references_of_policy, remove_used);
-    }
+    let only_sinks = BTreeSet::from([Kind::Sink]);
+    upstreams.retain(|upstream| kinds_using(config, upstream, catalog) == only_sinks);
     upstreams
 }
 
@@ -472,38 +250,35 @@ pub(super) fn check(
     // The same change may have created a deleted object again.
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
 
-    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
-    check_written(after, &written, &references_of_policy, violations);
-    check_deleted(after, &written, &deleted, &references_of_policy, violations);
+    check_written(after, &written, &deleted, catalog, violations);
+    check_deleted(after, &written, &deleted, catalog, violations);
 }
 
 /// Checks that the written objects only refer to objects that exist.
 fn check_written(
     after: &Config,
     written: &BTreeSet<(Kind, &Name)>,
-    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    deleted: &BTreeSet<(Kind, Name)>,
+    catalog: &dyn PolicyCatalog,
     violations: &mut Violations,
 ) {
     let mut missing_count = 0;
     for &(kind, name) in written {
-        let report = |name: &Name, references: Vec<Reference>| {
-            for reference in references {
-                if after.get(reference.kind, &reference.name).is_none() {
-                    missing_count += 1;
-                    let suggest_from = (missing_count <= SUGGESTIONS_MAX).then_some(after);
-                    let visibility = after.owner_of(kind, name).visibility();
-                    let message = missing_object_message(
-                        reference.kind,
-                        &reference.name,
-                        suggest_from,
-                        &visibility,
-                    );
-                    violations.set_object(kind, name);
-                    violations.add(reference.field, message);
-                }
+        for reference in find_or_guess(after, kind, name, catalog, deleted) {
+            if after.get(reference.kind, &reference.name).is_none() {
+                missing_count += 1;
+                let suggest_from = (missing_count <= SUGGESTIONS_MAX).then_some(after);
+                let visibility = after.owner_of(kind, name).visibility();
+                let message = missing_object_message(
+                    reference.kind,
+                    &reference.name,
+                    suggest_from,
+                    &visibility,
+                );
+                violations.set_object(kind, name);
+                violations.add(reference.field, message);
             }
-        };
-        for_each_reference(after, kind, Some(name), references_of_policy, report);
+        }
     }
 }
 
@@ -512,11 +287,9 @@ fn check_deleted(
     after: &Config,
     written: &BTreeSet<(Kind, &Name)>,
     deleted: &BTreeSet<(Kind, Name)>,
-    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    catalog: &dyn PolicyCatalog,
     violations: &mut Violations,
 ) {
-    // Only a deletion can leave an existing object with a dangling reference, so the full scan is
-    // skipped otherwise.
     let referring: BTreeSet<Kind> = deleted
         .iter()
         .flat_map(|(kind, _)| referring_kinds(*kind))
@@ -537,14 +310,18 @@ fn check_deleted(
             }
         };
         if kind == Kind::Key {
-            // There can be a million keys, and they refer only to consumers.
+            // Keys have their own index, and refer only to consumers.
             for (_, consumer) in deleted.iter().filter(|(kind, _)| *kind == Kind::Consumer) {
                 for key in after.keys.of_consumer(consumer) {
-                    record(&key.name(), key_references(key));
+                    let name = key.name();
+                    record(&name, after.references(kind, &name));
                 }
             }
         } else {
-            for_each_reference(after, kind, None, references_of_policy, &mut record);
+            let objects = deleted.iter().map(|(kind, name)| (*kind, name));
+            for name in after.users_of_any(kind, objects) {
+                record(name, find_or_guess(after, kind, name, catalog, deleted));
+            }
         }
         for (_, name) in after.unreadable.keys().filter(|key| key.0 == kind) {
             record(name, guess(after, kind, name));

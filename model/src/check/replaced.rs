@@ -1,6 +1,8 @@
 //! Finds headers and hosts of routes and sinks that have no effect, because an upstream replaces
 //! them.
 
+use std::collections::BTreeSet;
+
 use super::Violations;
 use crate::{Change, Config, Kind, Name, Route, Upstream, Visibility, route::HeaderChanges};
 
@@ -16,17 +18,18 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
             .get(name)
             .is_some_and(|entry| entry.spec.token.is_some() || !entry.spec.headers.is_empty())
     };
-    // A changed upstream can make the headers of any existing route ineffective.
-    let names: Vec<&Name> = if change.put_names(Kind::Upstream).any(replaces_any) {
+    // A changed upstream can make the headers of its routes ineffective.
+    let upstreams = change.put_names(Kind::Upstream);
+    let upstreams: BTreeSet<&Name> = upstreams.filter(|name| replaces_any(name)).collect();
+    let mut names: BTreeSet<&Name> = change.put_names(Kind::Route).collect();
+    if !upstreams.is_empty() {
         let visibility = Visibility::new(after.team_of_change(&change.ops));
-        after
-            .routes
-            .keys()
-            .filter(|name| visibility.includes(name.as_str()))
-            .collect()
-    } else {
-        change.put_names(Kind::Route).collect()
-    };
+        for (name, _) in after.routes_using(Kind::Upstream, &upstreams) {
+            if visibility.includes(name.as_str()) {
+                names.insert(name);
+            }
+        }
+    }
 
     for name in names {
         let Some(entry) = after.routes.get(name) else {

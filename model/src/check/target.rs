@@ -105,10 +105,10 @@ fn url_error(address: &str) -> Option<String> {
 /// Checks targets against their registries, if the change writes the upstream or the registry.
 pub(super) fn check_services(after: &Config, change: &Change, violations: &mut Violations) {
     let mut names: BTreeSet<&Name> = change.put_names(Kind::Upstream).collect();
-    if change.put_names(Kind::Registry).next().is_some() {
+    for registry in change.put_names(Kind::Registry) {
         // A controller removes its upstreams that no longer fit, but only after this change.
-        let all_names = after.upstreams.keys();
-        names.extend(all_names.filter(|name| !name.belongs_to_controller()));
+        let users = after.users_of(Kind::Upstream, Kind::Registry, registry);
+        names.extend(users.filter(|name| !name.belongs_to_controller()));
     }
 
     for name in names {

@@ -93,16 +93,9 @@ fn check_upstreams_of_route(after: &Config, name: &Name, violations: &mut Violat
 
 /// Checks that no TCP route uses the upstream `name`.
 fn check_tls_upstream(after: &Config, name: &Name, violations: &mut Violations) {
-    let uses_upstream = |route: &TcpRoute| {
-        route
-            .weighted_upstreams()
-            .any(|(upstream, _)| upstream == name)
-    };
     let routes: Vec<&str> = after
-        .tcp_routes
-        .iter()
-        .filter(|(_, entry)| uses_upstream(&entry.spec))
-        .map(|(route, _)| route.as_str())
+        .users_of(Kind::TcpRoute, Kind::Upstream, name)
+        .map(Name::as_str)
         .take(LISTED_ROUTES_MAX)
         .collect();
     if routes.is_empty() {

@@ -1,11 +1,31 @@
 //! Finds the owners of the objects in a config.
 
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
 use crate::{
-    Config, Kind, Name, Owner, Visibility,
+    Config, Entry, Kind, Name, Objects, Owner, Visibility,
     controller::KubernetesOrigin,
-    owner::{controller_of, team_prefix},
+    owner::{CONTROLLER_PREFIX, controller_of, team_prefix},
     team::HostPrefixes,
 };
+
+impl<T: 'static> Objects<T> {
+    /// Returns the objects that can belong to these teams: those with the prefix of such a team,
+    /// and those of controllers.
+    pub fn possibly_of_teams<'n>(
+        &self,
+        teams: impl IntoIterator<Item = &'n Name>,
+    ) -> BTreeMap<&Name, &Entry<T>> {
+        let mut objects = BTreeMap::from_iter(self.with_prefix(CONTROLLER_PREFIX));
+        for team in teams {
+            objects.extend(self.with_prefix(&format!("{team}.")));
+        }
+        objects
+    }
+}
 
 impl Config {
     /// Returns the owner of an object with this name, which need not exist. An API key has the
@@ -66,22 +86,22 @@ impl Config {
     }
 
     /// Returns the host prefixes of all teams.
-    pub(crate) fn host_prefixes(&self) -> &HostPrefixes {
+    pub fn host_prefixes(&self) -> &Arc<HostPrefixes> {
         self.host_prefixes
             .0
-            .get_or_init(|| HostPrefixes::new(&self.teams))
+            .get_or_init(|| Arc::new(HostPrefixes::new(&self.teams)))
     }
 
-    /// Returns the routes of the selected teams and of their namespaces.
-    pub fn routes_of_teams(&self, is_selected: impl Fn(&Name) -> bool) -> Vec<&Name> {
+    /// Returns the routes of these teams and of their namespaces.
+    pub fn routes_of_teams(&self, teams: &BTreeSet<&Name>) -> Vec<&Name> {
         let mut routes = Vec::new();
-        if !self.teams.keys().any(&is_selected) {
+        if teams.is_empty() {
             return routes;
         }
 
-        for (name, entry) in &self.routes {
+        for (name, entry) in self.routes.possibly_of_teams(teams.iter().copied()) {
             let team = self.team_of_route(name, entry.spec.kubernetes.as_deref());
-            if team.is_some_and(&is_selected) {
+            if team.is_some_and(|team| teams.contains(team)) {
                 routes.push(name);
             }
         }

@@ -36,7 +36,7 @@ struct Prefixes {
 /// The [`HostPrefixes`] of a config. They are indexed at the first use, not once for each loaded
 /// team.
 #[derive(Clone, Default)]
-pub(crate) struct LazyHostPrefixes(pub(crate) Arc<OnceLock<HostPrefixes>>);
+pub(crate) struct LazyHostPrefixes(pub(crate) Arc<OnceLock<Arc<HostPrefixes>>>);
 
 /// The index follows from the teams, so it makes no difference between configs.
 impl PartialEq for LazyHostPrefixes {

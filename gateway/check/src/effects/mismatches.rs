@@ -11,7 +11,7 @@ use gateway_core::{
 };
 use gateway_routes::teams::visible_name;
 use http::Method;
-use model::{Kind, Name, PolicyCatalog, Visibility};
+use model::{Kind, Name, Visibility};
 use policy::Mismatch;
 
 use super::most_frequent;
@@ -38,16 +38,13 @@ struct Judge<'v> {
 impl<'v> Judge<'v> {
     fn new(view: &'v View<'v>) -> Self {
         let compiled = view.compiled;
-        let mut policies = BTreeSet::new();
-        for (name, entry) in &compiled.config.policies {
-            let references = compiled.catalog.references(&entry.spec).unwrap_or_default();
-            let has_schema = references
-                .iter()
-                .any(|reference| reference.kind == Kind::Schema);
-            if has_schema && !entry.spec.is_shadow() {
-                policies.insert(name);
-            }
-        }
+        let config = &compiled.config;
+        let schemas = config.schemas.keys().map(|name| (Kind::Schema, name));
+        let mut policies = config.policies_using(&schemas.collect(), &compiled.catalog);
+        policies.retain(|name| {
+            let entry = config.policies.get(*name);
+            entry.is_some_and(|entry| !entry.spec.is_shadow())
+        });
         Self { view, policies }
     }
 

@@ -38,7 +38,9 @@ pub(crate) fn check(
     }
 
     for (policy, (kind, name)) in gained {
-        if affected.policy(policy).is_none() && is_closed(affected, policy) {
+        // The sample says nothing about the variants of further groups.
+        let sample = affected.policy(policy);
+        if sample.is_none_or(|sample| sample.has_variants()) && is_closed(affected, policy) {
             violations.add(
                 format!("{}.{name}", kind.plural()),
                 format!("would use the policy {policy}, which can't be served: correct it first"),

@@ -367,15 +367,13 @@ pub(crate) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> 
 
     // `affected` does not include the routes whose upstream has changed.
     let mut warnings = Vec::new();
-    if !changed_http1_upstreams.is_empty() {
-        for (name, entry) in &config.routes {
-            let calls_changed_upstream = entry
-                .spec
-                .calls()
-                .any(|call| changed_http1_upstreams.contains(call.upstream));
-            if calls_changed_upstream {
-                warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
-            }
+    for (name, entry) in config.routes_using(Kind::Upstream, &changed_http1_upstreams) {
+        let calls_changed_upstream = entry
+            .spec
+            .calls()
+            .any(|call| changed_http1_upstreams.contains(call.upstream));
+        if calls_changed_upstream {
+            warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
         }
     }
     for (name, entry) in &affected.routes {

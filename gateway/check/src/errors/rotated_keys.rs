@@ -10,18 +10,26 @@ use serde_json::Value;
 /// The fields whose expressions decide what a caller may do, or how much.
 const DECIDING_FIELDS: [&str; 2] = ["when", "cost"];
 
-/// Checks the policies, groups and routes that `ops` put into `config`.
-pub(super) fn check(catalog: &Catalog, config: &Config, ops: &[Op], violations: &mut Violations) {
-    let declared = |name: &Name| {
+/// Checks the policies, groups and routes that `ops` put into `before`, which leads to `config`.
+pub(super) fn check(
+    catalog: &Catalog,
+    [before, config]: [&Config; 2],
+    ops: &[Op],
+    violations: &mut Violations,
+) {
+    let declared_in = |config: &Config, name: &Name| {
         let entry = config.policies.get(name);
         let declared = entry.and_then(|entry| catalog.credentials(name, &entry.spec));
         declared.unwrap_or_default()
     };
+    let declared = |name: &Name| declared_in(config, name);
     let is_limit = |used: &CredentialUse| used.counts_by_api_key || !used.counted_names.is_empty();
     let is_concerned = |used: CredentialUse| {
         used.rotates_api_keys || used.api_key_source.is_some() || is_limit(&used)
     };
-    let mut changed = ops.iter().filter(|op| op.kind() == Kind::Policy);
+    let mut changed = ops.iter().filter(|op| {
+        op.kind() == Kind::Policy && declared(op.name()) != declared_in(before, op.name())
+    });
     let puts_condition = ops.iter().any(|op| {
         matches!(op.kind(), Kind::Policy | Kind::Group | Kind::Route)
             && matches!(op, Op::Put { doc, .. } if tests_key(doc))

@@ -25,7 +25,9 @@ pub(super) fn check(
         declared.is_some_and(|declared| declared.accepts_api_keys)
     };
     let concerns_keys = ops.iter().map(Op::target).any(|(kind, name)| {
-        kind == Kind::Policy && (accepts_keys(after, name) || accepts_keys(before, name))
+        kind == Kind::Policy
+            && (accepts_keys(after, name) || accepts_keys(before, name))
+            && !keeps_its_role(catalog, [before, after], name)
     });
     if !concerns_keys && !uses_further_open_policy(catalog, before, after, ops) {
         return;
@@ -50,6 +52,18 @@ pub(super) fn check(
             violations.add(format!("policies.{name}.allow"), message);
         }
     }
+}
+
+/// True if a policy has `allow` before and after an edit, and keeps its members. The edit then
+/// changes nothing that this check reads.
+fn keeps_its_role(catalog: &Catalog, configs: [&Config; 2], name: &Name) -> bool {
+    let [old, new] = configs.map(|config| {
+        let policy = &config.policies.get(name)?.spec;
+        let mut members = catalog.references(policy)?;
+        members.retain(|used| used.kind == Kind::Policy);
+        Some((catalog.credentials(name, policy)?, members))
+    });
+    old == new && new.is_some_and(|(declared, _)| !declared.lacks_allow)
 }
 
 /// True if an object begins to use a policy that lacks `allow`.

@@ -218,16 +218,8 @@ fn routes_to_examine<'c>(affected: &Affected<'c>, ops: &[Op]) -> BTreeMap<&'c Na
             upstreams.insert(op.name());
         }
     }
-    if !upstreams.is_empty() {
-        for (name, entry) in &config.routes {
-            if entry
-                .spec
-                .all_upstreams()
-                .any(|used| upstreams.contains(used))
-            {
-                routes.insert(name, &*entry.spec);
-            }
-        }
+    for (name, entry) in config.routes_using(Kind::Upstream, &upstreams) {
+        routes.insert(name, &*entry.spec);
     }
     routes
 }

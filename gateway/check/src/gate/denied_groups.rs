@@ -202,8 +202,5 @@ fn add_departures_of_consumer<'w>(
 }
 
 fn is_in_use(config: &Config, policy: &Name) -> bool {
-    config.routes.iter().any(|(name, entry)| {
-        let mut policies = config.all_policies_of(name, &entry.spec);
-        policies.any(|used| used == policy)
-    })
+    !config.routes_with_policies(&[policy].into()).is_empty()
 }

@@ -1,14 +1,14 @@
 //! Finds the quotas that a change makes start again at 0. A quota is any policy that declares
 //! [`StoredCounts`].
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    slice,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_routes::teams::visible_name;
+use gateway_routes::{route::PolicyKinds, teams::visible_name};
 use model::{Kind, Name, Op, Route, Visibility};
-use policy::StoredCounts;
+use policy::{
+    StoredCounts,
+    host::{Compiler, build_override},
+};
 
 use crate::affected::Affected;
 
@@ -37,14 +37,22 @@ fn edited_quotas(
 ) -> Vec<Restart> {
     let configs = [old.kinds.config, new.kinds.config];
     let changed = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
-    let mut names: BTreeSet<&Name> = changed(Kind::Policy).collect();
+    // The groups whose variants can differ, by policy.
+    let mut edited = BTreeMap::<&Name, BTreeSet<&Name>>::new();
     for config in configs {
-        let groups = changed(Kind::Group).filter_map(|name| config.groups.get(name));
-        names.extend(groups.flat_map(|group| group.spec.policies.keys()));
+        for policy in changed(Kind::Policy) {
+            let groups = config.overrides_of(policy).map(|(group, _)| group);
+            edited.entry(policy).or_default().extend(groups);
+        }
+        for (group, entry) in config.groups.select(changed(Kind::Group)) {
+            for policy in entry.spec.policies.keys() {
+                edited.entry(policy).or_default().insert(group);
+            }
+        }
     }
 
     let mut restarts = Vec::new();
-    for name in names {
+    for (name, groups) in edited {
         if new.policy(name).is_none() || stored_counts(old, name, None).is_none() {
             continue;
         }
@@ -55,12 +63,6 @@ fn edited_quotas(
             continue;
         }
 
-        let groups: BTreeSet<&Name> = configs
-            .into_iter()
-            .flat_map(|config| &config.groups)
-            .filter(|(_, group)| group.spec.policies.contains_key(name))
-            .map(|(group, _)| group)
-            .collect();
         for group in groups {
             if let Some(reason) = restart_reason(old, new, name, Some(group)) {
                 let group = visible_name(group, visibility);
@@ -175,18 +177,16 @@ fn stored_counts(
     policy: &Name,
     group: Option<&Name>,
 ) -> Option<StoredCounts> {
-    // A policy that is reused from the compiled config may have a variant that this config lacks.
-    let overriding = group.filter(|group| {
-        let entry = affected.kinds.config.groups.get(*group);
-        entry.is_some_and(|entry| entry.spec.policies.contains_key(policy))
-    });
-    let groups = overriding.map(slice::from_ref).unwrap_or_default();
-    let compiled = affected.policy(policy)?;
-    compiled
-        .for_groups(groups)
-        .declaration()
-        .stored_counts
-        .clone()
+    let PolicyKinds { catalog, config } = affected.kinds;
+    if let Some(group) = group
+        && let Some(fields) = config.override_of(policy, group)
+    {
+        let spec = &config.policies.get(policy)?.spec;
+        let compiler = Compiler::check(catalog, config);
+        let variant = build_override(policy, spec, group, fields, compiler).ok()?;
+        return variant.declaration().stored_counts.clone();
+    }
+    affected.policy(policy)?.declaration().stored_counts.clone()
 }
 
 #[cfg(test)]

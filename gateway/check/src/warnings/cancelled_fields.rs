@@ -57,8 +57,12 @@ fn unreachable_body_limits(
 
 /// Finds the fields for HTTP in upstreams that only TCP routes use.
 fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
+    let mut routes = config.users_of_any(Kind::TcpRoute, changed.iter().copied());
+    let edited = changed.iter().filter(|(kind, _)| *kind == Kind::TcpRoute);
+    routes.extend(edited.map(|(_, name)| *name));
+
     let mut warnings = Vec::new();
-    for (route, entry) in &config.tcp_routes {
+    for (route, entry) in config.tcp_routes.select(routes) {
         for (name, _) in entry.spec.weighted_upstreams() {
             if !changed.contains(&(Kind::TcpRoute, route))
                 && !changed.contains(&(Kind::Upstream, name))
@@ -85,8 +89,8 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
 
 fn has_http_route(config: &Config, upstream: &Name) -> bool {
     config
-        .routes
-        .values()
+        .users_of(Kind::Route, Kind::Upstream, upstream)
+        .filter_map(|route| config.routes.get(route))
         .any(|entry| entry.spec.calls().any(|call| call.upstream == upstream))
 }
 

@@ -50,19 +50,13 @@ pub(crate) fn warnings(
     changed: &BTreeSet<(Kind, &Name)>,
     visibility: &Visibility,
 ) -> Vec<String> {
-    let has_changed_certificate = changed.iter().any(|(kind, _)| *kind == Kind::Certificate);
-    let mut upstreams: Vec<&Name> = if has_changed_certificate {
-        config.upstreams.keys().collect()
-    } else {
-        let upstreams = changed.iter().filter(|(kind, _)| *kind == Kind::Upstream);
-        upstreams.map(|(_, name)| *name).collect()
-    };
-    upstreams.retain(|&upstream| {
-        let is_changed = changed.contains(&(Kind::Upstream, upstream))
-            || client_certificate(config, upstream)
-                .is_some_and(|name| changed.contains(&(Kind::Certificate, name)));
-        is_changed && visibility.includes(upstream.as_str())
-    });
+    let certificates = changed
+        .iter()
+        .filter(|(kind, _)| *kind == Kind::Certificate);
+    let mut upstreams = config.users_of_any(Kind::Upstream, certificates.copied());
+    let edited = changed.iter().filter(|(kind, _)| *kind == Kind::Upstream);
+    upstreams.extend(edited.map(|(_, name)| *name));
+    upstreams.retain(|upstream| visibility.includes(upstream.as_str()));
 
     let mut warnings = Vec::new();
     for unfit in unfit_client_certificates(config, upstreams) {

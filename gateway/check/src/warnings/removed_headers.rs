@@ -16,10 +16,16 @@ use policy::host::GroupedPolicy;
 
 use crate::affected::Affected;
 
-/// Returns the warnings about the affected routes. `compiled` has the routes of the new config.
-pub(crate) fn warnings(affected: &Affected<'_>, compiled: &CompiledConfig) -> BTreeSet<String> {
+/// Returns the warnings about the affected routes. `compiled` is `installed` with the routes of
+/// the new config.
+pub(crate) fn warnings(
+    affected: &Affected<'_>,
+    installed: &CompiledConfig,
+    compiled: &CompiledConfig,
+) -> BTreeSet<String> {
     let check = HeaderCheck {
         affected,
+        installed,
         compiled,
         with_new_policies: OnceCell::new(),
     };
@@ -35,8 +41,9 @@ pub(crate) fn warnings(affected: &Affected<'_>, compiled: &CompiledConfig) -> BT
 /// Finds out which headers never reach the parts of a route.
 struct HeaderCheck<'a, 'c> {
     affected: &'a Affected<'c>,
+    installed: &'a CompiledConfig,
     compiled: &'a CompiledConfig,
-    /// Computed at its first use, because it needs all policies of the new config.
+    /// Computed at its first use, because it compiles the changed policies.
     with_new_policies: OnceCell<ProtectedHeaders>,
 }
 
@@ -123,10 +130,14 @@ impl HeaderCheck<'_, '_> {
         }
         let protected = self.with_new_policies.get_or_init(|| {
             let config = self.affected.kinds.config;
-            let all = self.compile(config.policies.keys());
+            let mut outdated = ProtectedHeaders::outdated_policies(&self.installed.config, config);
+            outdated.extend(&self.affected.changed_policies);
             let mut protected = protected.clone();
-            let declared = all.iter().map(|(name, one)| (*name, one.declaration()));
-            protected.set_policies(config, declared);
+            for name in outdated {
+                let policy = self.affected.policy(name);
+                let declaration = policy.as_ref().map(|policy| policy.declaration());
+                protected.set_policy(config, name, declaration);
+            }
             protected
         });
         let is_dropped = protected.must_drop(header, route, declarations());

@@ -11,15 +11,14 @@ pub(crate) fn warnings(
     visibility: &Visibility,
 ) -> Vec<String> {
     let find_target = |name: &Name| target_without_host(&config.upstreams.get(name)?.spec);
-    let has_changed_target = changed
-        .iter()
-        .any(|(kind, name)| *kind == Kind::Upstream && find_target(name).is_some());
-    let routes: Vec<&Name> = if has_changed_target {
-        config.routes.keys().collect()
-    } else {
-        let routes = changed.iter().filter(|(kind, _)| *kind == Kind::Route);
-        routes.map(|(_, name)| *name).collect()
-    };
+    let mut routes = BTreeSet::new();
+    for &(kind, name) in changed {
+        if kind == Kind::Route {
+            routes.insert(name);
+        } else if kind == Kind::Upstream && find_target(name).is_some() {
+            routes.extend(config.users_of(Kind::Route, kind, name));
+        }
+    }
 
     let mut targets = BTreeMap::new();
     for name in routes {

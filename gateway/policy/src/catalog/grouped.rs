@@ -3,10 +3,10 @@
 //! A group of consumers can, for example, have a higher rate limit. Each such *variant* is compiled
 //! as a policy of its own, and the caller's groups select one for each request.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use gateway_core::message::changed_body;
-use model::{Name, PolicyCatalog, Violation};
+use gateway_core::{message::changed_body, support};
+use model::{Config, Name, PolicyCatalog, Violation};
 use serde_json::{Map, Value};
 
 use crate::{
@@ -24,15 +24,18 @@ const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "li
 pub struct GroupedPolicy {
     /// The policy without overrides, for callers whose groups have no variant.
     pub(super) base: Arc<CompiledPolicy>,
-    by_group: BTreeMap<Name, Variant>,
+    by_group: Variants,
     /// A digest of the config, and of the objects that it references.
     version: u64,
     /// When the policy runs.
     pub stage: Stage,
 }
 
+/// The variants by their groups. A persistent map, so that the edit of a group keeps the others.
+type Variants = support::Map<Name, Variant>;
+
 /// A policy with the overrides of one group.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Variant {
     policy: Arc<CompiledPolicy>,
     /// Like [`GroupedPolicy::version`], but it also covers the overrides.
@@ -49,6 +52,52 @@ impl GroupedPolicy {
         name: &Name,
         policy: &model::Policy,
         previous: Option<&Self>,
+        compiler: Compiler<'_>,
+    ) -> Result<Self, Vec<Violation>> {
+        let groups = overriding_groups(name, compiler.config, usize::MAX);
+        let kept = Variants::default();
+        Self::build_variants(name, policy, previous, kept, &groups, compiler)
+    }
+
+    /// Like [`Self::build`], but with at most one variant. That is enough to know the stage, the
+    /// declaration, and whether there are variants. The result must not serve requests.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of the policy, or else of that variant.
+    pub fn build_sample(
+        name: &Name,
+        policy: &model::Policy,
+        compiler: Compiler<'_>,
+    ) -> Result<Self, Vec<Violation>> {
+        let groups = overriding_groups(name, compiler.config, 1);
+        Self::build_variants(name, policy, None, Variants::default(), &groups, compiler)
+    }
+
+    /// Like [`Self::build`], if only these groups have changed since `self` was built. The variants
+    /// of all other groups are kept.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of the policy, or else of the first new variant that has any.
+    pub fn with_changed_groups(
+        &self,
+        name: &Name,
+        policy: &model::Policy,
+        groups: &[&Name],
+        compiler: Compiler<'_>,
+    ) -> Result<Self, Vec<Violation>> {
+        let kept = self.by_group.clone();
+        Self::build_variants(name, policy, Some(self), kept, groups, compiler)
+    }
+
+    /// Compiles the base policy, and replaces or removes the variants of `groups` in `by_group`.
+    fn build_variants(
+        name: &Name,
+        policy: &model::Policy,
+        previous: Option<&Self>,
+        mut by_group: Variants,
+        groups: &[&Name],
         compiler: Compiler<'_>,
     ) -> Result<Self, Vec<Violation>> {
         let base_compiler = Compiler {
@@ -76,15 +125,19 @@ impl GroupedPolicy {
             previous_stats: Some(base.stats()),
             ..compiler
         };
-        let mut by_group = BTreeMap::new();
-        for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {
-            if let Some(fields) = entry.spec.policies.get(name) {
-                let variant = Variant {
-                    policy: build_override(name, policy, group, fields, variant_compiler)?,
-                    version: compute_version(Some(fields)),
-                };
-                by_group.insert(group.clone(), variant);
-            }
+        for &group in groups {
+            let fields = compiler
+                .config
+                .and_then(|config| config.override_of(name, group));
+            let Some(fields) = fields else {
+                by_group.remove(group);
+                continue;
+            };
+            let variant = Variant {
+                policy: build_override(name, policy, group, fields, variant_compiler)?,
+                version: compute_version(Some(fields)),
+            };
+            by_group.insert(group.clone(), variant);
         }
 
         // A limit with variants can't run early: the caller's group is known only after
@@ -107,7 +160,7 @@ impl GroupedPolicy {
     pub fn closed(name: &Name, policy: &model::Policy, compiler: Compiler<'_>) -> Self {
         Self {
             base: compiler.build_closed(name, policy),
-            by_group: BTreeMap::new(),
+            by_group: Variants::default(),
             version: 0,
             stage: Stage::EarlyLimit,
         }
@@ -157,6 +210,19 @@ impl GroupedPolicy {
             None => self.stage == Stage::Authenticate || declaration.requires_caller(),
         }
     }
+}
+
+/// Returns the first groups that override a policy.
+fn overriding_groups<'c>(
+    policy: &'c Name,
+    config: Option<&'c Config>,
+    count_max: usize,
+) -> Vec<&'c Name> {
+    let Some(config) = config else {
+        return Vec::new();
+    };
+    let groups = config.overrides_of(policy).map(|(group, _)| group);
+    groups.take(count_max).collect()
 }
 
 /// Compiles the variant of a policy for a group that overrides these fields.

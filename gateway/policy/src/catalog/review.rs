@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Config, Group, Kind, Name, Op, PolicyCatalog, Violation, ViolationKind};
+use model::{Config, Group, Kind, Name, Op, Violation, ViolationKind};
 
 use crate::{
     Catalog,
@@ -119,20 +119,11 @@ impl Catalog {
                 .map(Op::name)
                 .collect::<BTreeSet<&Name>>()
         };
-        let secrets = names_of(Kind::Secret);
+        let secrets = names_of(Kind::Secret).into_iter();
+        let secrets: BTreeSet<(Kind, &Name)> = secrets.map(|name| (Kind::Secret, name)).collect();
         let put_policies = names_of(Kind::Policy);
         let mut policies = put_policies.clone();
-        if !secrets.is_empty() {
-            for (name, policy) in &after.policies {
-                let references = self.references(&policy.spec).unwrap_or_default();
-                let uses_secret = references.iter().any(|reference| {
-                    reference.kind == Kind::Secret && secrets.contains(&reference.name)
-                });
-                if uses_secret {
-                    policies.insert(name);
-                }
-            }
-        }
+        policies.extend(after.policies_using(&secrets, self));
 
         for name in policies {
             if let Some(policy) = after.policies.get(name)

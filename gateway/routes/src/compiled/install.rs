@@ -15,12 +15,9 @@ use model::{Config, Kind, Name, Violation, objects::Diff};
 use policy::host::{Compiler, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
-use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
-pub use self::{
-    routes::{compile_route, missing_upstreams},
-    stale::{names_any, routes_with_secrets},
-};
-use crate::compiled::{CompiledConfig, own_routes::OwnRoutes};
+pub use self::routes::{compile_route, missing_upstreams};
+use self::stale::{changed_overrides, dependent_policies, in_build_order};
+use crate::compiled::{CompiledConfig, own_routes::OwnRoutes, protected_headers::ProtectedHeaders};
 
 /// A config can't be compiled. The current compiled config stays in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,16 +38,22 @@ fn summary(violations: &[Violation]) -> String {
     }
 }
 
+/// The policies that an installation has compiled or removed.
+#[derive(Default)]
+struct ChangedPolicies {
+    names: BTreeSet<Name>,
+    /// True if a policy was deleted, or has a new type or stage. This changes the order of policies
+    /// in routes.
+    is_reordered: bool,
+}
+
 impl CompiledConfig {
-    /// Compiles `config`, and reuses everything that has not changed. The time is proportional to
-    /// the changes, with these exceptions:
+    /// Compiles `config`, and reuses everything that has not changed. The time follows the changed
+    /// objects and their users, with these exceptions:
     ///
-    /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
-    ///   stage, or a requirement, secret, site or team has changed.
+    /// - A changed requirement examines all routes, and a changed team those of all teams.
     /// - All sites are examined for repaired files.
-    /// - All upstreams are examined if a certificate or secret has changed.
-    /// - With `http_proxy`, a change of a route, policy or sink examines the references of all
-    ///   routes, policies and sinks.
+    /// - If a policy has changed, the routes that policies add are compiled again.
     ///
     /// # Errors
     /// Returns the violations of all objects that can't be served, unless `self` has closed them
@@ -93,12 +96,10 @@ impl CompiledConfig {
         // Each step comes before the objects that refer to its results: certificates, upstreams,
         // sinks, policies, and then routes.
         let renewed_certificates = next.install_certificates(config, &mut violations);
-        let has_removed_upstream = next.install_upstreams(config);
+        let removed_upstreams = next.install_upstreams(config);
         let outdated_upstreams = upstreams_with_changed_drains_or_leases(&self.config, config);
         next.recompile_named(&outdated_upstreams);
-        if !renewed_certificates.is_empty() {
-            next.recompile(|upstream| upstream.uses_certificate(&renewed_certificates));
-        }
+        next.recompile_users(config, Kind::Certificate, &renewed_certificates);
         if has_new_cluster_secrets {
             // Affinity uses a secret that is derived from the pepper.
             next.recompile(|upstream| upstream.affinity.is_some());
@@ -108,25 +109,21 @@ impl CompiledConfig {
             .diff(&config.secrets)
             .map(|diff| diff.name())
             .collect();
-        if !changed_secrets.is_empty() {
-            next.recompile(|upstream| {
-                names_any(&upstream.spec.secret_references(), &changed_secrets)
-            });
-        }
+        next.recompile_users(config, Kind::Secret, changed_secrets.iter().copied());
 
         // Configs share their unchanged maps, so equal pointers prove that nothing has changed.
-        let has_changed_sinks = !self.config.sinks.ptr_eq(&config.sinks);
-        if has_changed_sinks || !changed_secrets.is_empty() {
+        let has_new_sinks = !self.config.sinks.ptr_eq(&config.sinks) || !changed_secrets.is_empty();
+        if has_new_sinks {
             let log_fields = self.catalog.log_fields();
             next.sinks = self.sinks.install(config, log_fields, &mut |name, errors| {
                 next.record_errors(Kind::Sink, name, errors);
             });
         }
 
-        let has_reordered_policies = next.install_policies(config);
+        let changed_policies = next.install_policies(config);
 
         next.install_routes(config, &mut violations);
-        for (name, entry) in routes_with_secrets(config, &changed_secrets) {
+        for (name, entry) in config.routes_using(Kind::Secret, &changed_secrets) {
             next.put_route(name, entry, config);
         }
         next.install_sites(config);
@@ -142,10 +139,11 @@ impl CompiledConfig {
         if has_changed_policies || !self.config.address_lists.ptr_eq(&config.address_lists) {
             config.release_address_lists();
         }
-        if has_changed_policies || !self.config.teams.ptr_eq(&config.teams) {
-            let policies = next.policies.iter();
-            let declarations = policies.map(|(name, policy)| (name, policy.declaration()));
-            next.protected_headers.set_policies(config, declarations);
+        let mut declaring = ProtectedHeaders::outdated_policies(&self.config, config);
+        declaring.extend(&changed_policies.names);
+        for name in declaring {
+            let declaration = next.policies.get(name).map(|policy| policy.declaration());
+            next.protected_headers.set_policy(config, name, declaration);
         }
         next.install_consumers(config);
         next.install_revocations(config);
@@ -159,10 +157,11 @@ impl CompiledConfig {
             next.access_version += 1;
         }
 
-        if has_removed_upstream || has_reordered_policies {
-            next.install_dependents(config, &mut violations);
+        if changed_policies.is_reordered {
+            next.install_users_of_policies(config, &changed_policies.names, &mut violations);
         }
-        next.install_tcp_routes(config, has_removed_upstream);
+        next.install_users_of_upstreams(config, &removed_upstreams);
+        next.install_tcp_routes(config);
         next.install_closed(config, &mut violations);
         next.keys.update(&self.config.keys, &config.keys);
 
@@ -173,7 +172,10 @@ impl CompiledConfig {
             });
         }
         next.config = config.clone();
-        if !next.sinks.headers.is_empty() {
+        next.protections_version += u64::from(!has_same_protections(self, &next));
+        let has_other_credentials =
+            !changed_policies.names.is_empty() || self.config.unreadable != config.unreadable;
+        if !next.sinks.headers.is_empty() && (has_new_sinks || has_other_credentials) {
             let credential_headers = next.credential_headers();
             next.sinks.hide_credentials(&credential_headers);
         }
@@ -182,12 +184,7 @@ impl CompiledConfig {
 
     /// Collects the prefixes of the cookies that only the gateway may see.
     fn install_private_cookies(&mut self, config: &Config) {
-        let is_used = |kind: &str| {
-            config
-                .policies
-                .values()
-                .any(|policy| policy.spec.kind == kind)
-        };
+        let is_used = |kind: &str| config.policies_of_type(kind).next().is_some();
         self.private_cookies = self
             .catalog
             .iter()
@@ -258,6 +255,18 @@ impl CompiledConfig {
         self.recompile_named(&names);
     }
 
+    /// Like [`Self::recompile`], for the upstreams that refer to these objects.
+    fn recompile_users<'n>(
+        &mut self,
+        config: &Config,
+        kind: Kind,
+        names: impl IntoIterator<Item = &'n Name>,
+    ) {
+        let objects = names.into_iter().map(|name| (kind, name));
+        let users = config.users_of_any(Kind::Upstream, objects);
+        self.recompile_named(&users.into_iter().cloned().collect());
+    }
+
     /// Like [`Self::recompile`], but only visits the upstreams with these names.
     fn recompile_named(&mut self, names: &BTreeSet<Name>) {
         let upstreams: Vec<_> = names
@@ -274,26 +283,23 @@ impl CompiledConfig {
         }
     }
 
-    /// Compiles new and changed upstreams, and removes deleted ones. Returns `true` if an upstream
-    /// was deleted.
-    fn install_upstreams(&mut self, config: &Config) -> bool {
+    /// Compiles new and changed upstreams, and removes deleted ones. Returns the deleted ones.
+    fn install_upstreams(&mut self, config: &Config) -> BTreeSet<Name> {
         let rerouted = self.select_proxied_upstreams(config);
-        let mut has_removed_upstream = false;
+        let mut removed = BTreeSet::new();
         let old_specs = self.config.upstreams.clone();
         for diff in old_specs.diff(&config.upstreams) {
             match diff {
                 Diff::Removed(name, _) => {
-                    has_removed_upstream = true;
+                    removed.insert(name.clone());
                     self.put_upstream(name, None);
                 }
                 Diff::Put(name, _, entry) => self.install_upstream(name, &entry.spec),
             }
         }
 
-        if !rerouted.is_empty() {
-            self.recompile(|upstream| rerouted.contains(&upstream.name));
-        }
-        has_removed_upstream
+        self.recompile_named(&rerouted);
+        removed
     }
 
     /// Compiles and inserts an upstream, or closes it.
@@ -345,17 +351,15 @@ impl CompiledConfig {
     }
 
     /// Compiles the policies that have changed, or whose overrides or dependencies have.
-    ///
-    /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order
-    /// of policies in routes.
-    fn install_policies(&mut self, config: &Config) -> bool {
-        let mut is_reordered = false;
-        let mut stale = policies_with_changed_overrides(&self.config, config);
+    fn install_policies(&mut self, config: &Config) -> ChangedPolicies {
+        let mut changed = ChangedPolicies::default();
+        let mut stale = BTreeSet::new();
         let old_specs = self.config.policies.clone();
         for diff in old_specs.diff(&config.policies) {
             match diff {
                 Diff::Removed(name, _) => {
-                    is_reordered = true;
+                    changed.is_reordered = true;
+                    changed.names.insert(name.clone());
                     self.policies.remove(name);
                 }
                 Diff::Put(name, old, entry) => {
@@ -364,7 +368,7 @@ impl CompiledConfig {
                         // The counters of the earlier type must not be reused.
                         self.policies.remove(name);
                     }
-                    is_reordered |= is_retyped;
+                    changed.is_reordered |= is_retyped;
                     stale.insert(name);
                 }
             }
@@ -376,6 +380,11 @@ impl CompiledConfig {
         let closed_policies = closed.keys().filter(|(kind, _)| *kind == Kind::Policy);
         stale.extend(closed_policies.map(|(_, name)| name));
 
+        // A stale policy needs all its variants again, and any other only those of changed groups.
+        let mut overrides = changed_overrides(&self.config, config);
+        overrides.retain(|policy, _| !stale.contains(policy));
+        stale.extend(overrides.keys().copied());
+
         let mut results = Vec::new();
         for name in in_build_order(&self.catalog, config, stale) {
             let Some(entry) = config.policies.get(name) else {
@@ -386,22 +395,28 @@ impl CompiledConfig {
                 compiled: Some(&self.policies),
                 ..self.compiler(config)
             };
-            let built =
-                GroupedPolicy::build(name, &entry.spec, before, compiler).and_then(|policy| {
-                    OwnRoutes::check(&self.catalog, config, name, entry).map(|()| policy)
-                });
+            let built = match before.zip(overrides.get(name)) {
+                Some((before, groups)) => {
+                    before.with_changed_groups(name, &entry.spec, groups, compiler)
+                }
+                None => GroupedPolicy::build(name, &entry.spec, before, compiler),
+            };
+            let built = built.and_then(|policy| {
+                OwnRoutes::check(&self.catalog, config, name, entry).map(|()| policy)
+            });
             let (policy, errors) = match built {
                 Ok(policy) => (policy, Vec::new()),
                 Err(errors) => (GroupedPolicy::closed(name, &entry.spec, compiler), errors),
             };
-            is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
+            changed.is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
             self.policies.insert(name.clone(), Arc::new(policy));
             results.push((name.clone(), errors));
         }
         for (name, errors) in results {
             self.record_errors(Kind::Policy, &name, errors);
+            changed.names.insert(name);
         }
-        is_reordered
+        changed
     }
 
     fn install_consumers(&mut self, config: &Config) {
@@ -483,6 +498,23 @@ fn has_same_rules(old: &Config, new: &Config) -> bool {
         && old.groups.ptr_eq(&new.groups)
         && old.secrets.ptr_eq(&new.secrets)
         && old.address_lists.ptr_eq(&new.address_lists)
+}
+
+/// True if [`CompiledConfig::protections_version`] can stay. Repaired files need no new object to
+/// bring back a site or a policy.
+fn has_same_protections(before: &CompiledConfig, after: &CompiledConfig) -> bool {
+    let old = &before.config;
+    let new = &after.config;
+    has_same_rules(old, new)
+        && old.tcp_routes.ptr_eq(&new.tcp_routes)
+        && old.upstreams.ptr_eq(&new.upstreams)
+        && old.certificates.ptr_eq(&new.certificates)
+        && old.sites.ptr_eq(&new.sites)
+        && old.schemas.ptr_eq(&new.schemas)
+        && old.rule_sets.ptr_eq(&new.rule_sets)
+        && old.unreadable.ptr_eq(&new.unreadable)
+        && before.sites.len() == after.sites.len()
+        && before.closed.keys().eq(after.closed.keys())
 }
 
 /// Returns the upstreams whose drains or leases differ.

@@ -1,6 +1,6 @@
 //! The routes that policies add. They take precedence over the routes in the config.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use ahash::RandomState;
 use gateway_core::message::{matcher::Head, reading::Reading};
@@ -28,7 +28,12 @@ impl OwnRoutes {
     /// Compiles the routes of all policies of a config that pass [`Self::check`].
     pub(crate) fn compile(catalog: &Catalog, config: &Config) -> Self {
         let mut routes = Self::new(RandomState::new());
-        for (name, policy) in &config.policies {
+        let names: BTreeSet<&Name> = catalog
+            .iter()
+            .filter(|kind| !kind.paths.is_empty())
+            .flat_map(|kind| config.policies_of_type(kind.name))
+            .collect();
+        for (name, policy) in config.policies.select(names) {
             let own = compile_for(catalog, config, name, policy).unwrap_or_default();
             for (route, is_limited) in own {
                 routes.all.insert(&route);

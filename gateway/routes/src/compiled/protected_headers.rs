@@ -33,11 +33,33 @@ pub struct ProtectedHeaders {
     pub listed: Arc<[HeaderName]>,
     /// The kinds of headers for which this node trusts any proxy.
     pub proxies: Trust,
-    set_by_policies: Arc<BTreeSet<SetHeader>>,
+    /// The number of policies that set each header.
+    set_by_policies: Counts,
+    /// The headers of each policy that sets any.
+    headers_of_policies: OrdMap<Name, BTreeSet<SetHeader>>,
     /// The headers that closed objects may set.
     set_by_closed: Arc<BTreeSet<SetHeader>>,
     /// The number of routes that set each header.
-    set_by_routes: OrdMap<SetHeader, usize>,
+    set_by_routes: Counts,
+}
+
+/// The number of objects that set each header. It is never 0.
+type Counts = OrdMap<SetHeader, usize>;
+
+fn add_headers(counts: &mut Counts, headers: BTreeSet<SetHeader>) {
+    for header in headers {
+        *counts.entry(header).or_insert(0) += 1;
+    }
+}
+
+fn remove_headers(counts: &mut Counts, headers: BTreeSet<SetHeader>) {
+    for header in headers {
+        if let Some(count) = counts.remove(&header)
+            && count > 1
+        {
+            counts.insert(header, count - 1);
+        }
+    }
 }
 
 /// A protected header that the config sets in requests.
@@ -188,23 +210,38 @@ impl ProtectedHeaders {
         headers::clean_request_into(headers, trust, is_exception, &mut Vec::new())
     }
 
-    /// Records the headers that these policies set. They are all policies of `config`.
-    pub fn set_policies<'p>(
-        &mut self,
-        config: &Config,
-        policies: impl Iterator<Item = (&'p Name, &'p Declaration)>,
-    ) {
-        let mut set = BTreeSet::new();
-        for (name, policy) in policies {
-            let scope = &Scope::for_owner(config.owner(name.as_str()));
-            for header in policy.set_headers() {
-                set.extend(SetHeader::new(scope, header.as_str()));
-            }
-            if policy.changes_any_request_header {
-                set.insert(SetHeader::any(scope));
-            }
+    /// Returns the policies whose document or owner may differ between two configs.
+    pub fn outdated_policies<'c>(old: &'c Config, new: &'c Config) -> BTreeSet<&'c Name> {
+        let edited = old.policies.diff(&new.policies);
+        let mut policies: BTreeSet<&Name> = edited.map(|diff| diff.name()).collect();
+        let teams = Vec::from_iter(old.teams.diff(&new.teams).map(|diff| diff.name()));
+        if !teams.is_empty() {
+            policies.extend(new.policies.possibly_of_teams(teams).into_keys());
         }
-        self.set_by_policies = Arc::new(set);
+        policies
+    }
+
+    /// Records the headers that a policy of `config` sets. `None` stands for a deleted policy.
+    pub fn set_policy(&mut self, config: &Config, name: &Name, policy: Option<&Declaration>) {
+        if let Some(old) = self.headers_of_policies.remove(name) {
+            remove_headers(&mut self.set_by_policies, old);
+        }
+        let Some(policy) = policy else {
+            return;
+        };
+
+        let scope = &Scope::for_owner(config.owner(name.as_str()));
+        let mut set = BTreeSet::new();
+        for header in policy.set_headers() {
+            set.extend(SetHeader::new(scope, header.as_str()));
+        }
+        if policy.changes_any_request_header {
+            set.insert(SetHeader::any(scope));
+        }
+        if !set.is_empty() {
+            add_headers(&mut self.set_by_policies, set.clone());
+            self.headers_of_policies.insert(name.clone(), set);
+        }
     }
 
     /// Records the headers that closed objects may set, each with the owner of its object.
@@ -218,19 +255,11 @@ impl ProtectedHeaders {
     }
 
     pub(super) fn add_route(&mut self, route: &CompiledRoute) {
-        for header in set_by_route(route) {
-            *self.set_by_routes.entry(header).or_insert(0) += 1;
-        }
+        add_headers(&mut self.set_by_routes, set_by_route(route));
     }
 
     pub(super) fn remove_route(&mut self, route: &CompiledRoute) {
-        for header in set_by_route(route) {
-            if let Some(count) = self.set_by_routes.remove(&header)
-                && count > 1
-            {
-                self.set_by_routes.insert(header, count - 1);
-            }
-        }
+        remove_headers(&mut self.set_by_routes, set_by_route(route));
     }
 
     /// True if a header that admission has kept must be dropped on a route with these policies.
@@ -254,11 +283,11 @@ impl ProtectedHeaders {
 
         let is_set_in = |scope: &Scope| {
             let is_named = SetHeader::new(scope, name.as_str()).is_some_and(|header| {
-                self.set_by_policies.contains(&header)
+                self.set_by_policies.contains_key(&header)
                     || self.set_by_closed.contains(&header)
                     || self.set_by_routes.contains_key(&header)
             });
-            is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(scope)))
+            is_named || (is_credential && self.set_by_policies.contains_key(&SetHeader::any(scope)))
         };
         let own = Scope::for_route(route);
         let is_set = is_set_in(&Scope::All) || (own != Scope::All && is_set_in(&own));

@@ -217,7 +217,9 @@ pub fn routes_moved_by_teams<'c>(
         return routes;
     }
 
-    for (name, entry) in &new.routes {
+    // The requirements of the platform's routes don't depend on the teams.
+    let teams = old.teams.keys().chain(new.teams.keys());
+    for (name, entry) in new.routes.possibly_of_teams(teams) {
         let [before, after] = [old, new].map(|config| {
             let requirements = config.policies_of(name, &entry.spec).requirements;
             requirements.into_iter().map(|required| required.name)

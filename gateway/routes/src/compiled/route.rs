@@ -417,11 +417,6 @@ impl CompiledRoute {
             .chain(self.steps().iter().map(|step| &step.upstream))
     }
 
-    /// True if the route or a step of its composition has policies.
-    pub(crate) fn has_policies(&self) -> bool {
-        !self.policies.is_empty() || self.steps().iter().any(|step| !step.policies.is_empty())
-    }
-
     /// Replaces the names of upstreams by shared copies, which are more likely to be in the CPU
     /// cache.
     pub(crate) fn share_names(&mut self, find_shared: impl Fn(&Name) -> Option<Name>) {

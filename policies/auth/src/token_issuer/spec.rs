@@ -142,11 +142,12 @@ impl Spec {
         violations.into_result()?;
 
         let mut by_group = Vec::new();
-        for (group, entry) in config.into_iter().flat_map(|config| &config.groups) {
+        let overriding = config
+            .into_iter()
+            .flat_map(|config| config.overrides_of(name));
+        for (group, fields) in overriding {
             // Invalid overrides are reported when the policy's per-group variants are built.
-            if let Some(fields) = entry.spec.policies.get(name)
-                && let Ok(overrides) = serde_json::from_value(fields.clone().into())
-            {
+            if let Ok(overrides) = serde_json::from_value(fields.clone().into()) {
                 by_group.push((group.clone(), self.terms(overrides)));
             }
         }

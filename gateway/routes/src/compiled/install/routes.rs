@@ -1,6 +1,6 @@
 //! Installs the HTTP routes and TCP routes of a new config.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
 use http::StatusCode;
@@ -47,17 +47,24 @@ impl CompiledConfig {
     /// Installs the host prefixes, and compiles the routes and TCP routes whose namespace has
     /// another team, and the routes that gain or lose a requirement.
     fn install_teams(&mut self, config: &Config) {
-        self.router.set_teams(&config.teams);
+        self.router.set_teams(config);
+        // New routes are compiled with the new teams anyway.
+        if self.config.routes.is_empty() && self.config.tcp_routes.is_empty() {
+            return;
+        }
+
         for (name, entry) in required::routes_moved_by_teams(&self.config, config) {
             self.put_route(name, entry, config);
         }
-        for (name, entry) in &config.routes {
+        let old_teams = self.config.teams.clone();
+        let changed = Vec::from_iter(old_teams.diff(&config.teams).map(|diff| diff.name()));
+        for (name, entry) in config.routes.possibly_of_teams(changed.iter().copied()) {
             let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
             if self.routes.get(name).is_some_and(|old| old.team() != team) {
                 self.put_route(name, entry, config);
             }
         }
-        for (name, entry) in &config.tcp_routes {
+        for (name, entry) in config.tcp_routes.possibly_of_teams(changed) {
             let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
             if self
                 .tcp
@@ -69,24 +76,30 @@ impl CompiledConfig {
         }
     }
 
-    /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
-    /// policy got a new type or stage.
-    pub(super) fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
+    /// Compiles the routes with these policies again, after a policy was deleted, or got a new type
+    /// or stage.
+    pub(super) fn install_users_of_policies(
+        &mut self,
+        config: &Config,
+        policies: &BTreeSet<Name>,
+        violations: &mut Violations,
+    ) {
         required::check(&PolicyKinds::new(&self.catalog, config), violations);
-        for (name, entry) in &config.routes {
-            let Some(route) = self.routes.get(name) else {
-                continue;
-            };
-            let lacks_upstream = route
-                .upstreams()
-                .any(|upstream| !config.upstreams.contains_key(upstream));
-            // A route from Kubernetes that a policy made invalid has a fixed response. It may be
-            // valid again.
-            let may_be_closed =
-                route.kubernetes().is_some() && matches!(route.action, Action::Respond(_));
-            if lacks_upstream || route.has_policies() || may_be_closed {
-                self.put_route(name, entry, config);
-            }
+        for (name, entry) in config.routes_with_policies(&policies.iter().collect()) {
+            self.put_route(name, entry, config);
+        }
+    }
+
+    /// Closes the routes and TCP routes that still refer to these deleted upstreams.
+    pub(super) fn install_users_of_upstreams(&mut self, config: &Config, deleted: &BTreeSet<Name>) {
+        for (name, entry) in config.routes_using(Kind::Upstream, &deleted.iter().collect()) {
+            self.put_route(name, entry, config);
+        }
+
+        let upstreams = deleted.iter().map(|name| (Kind::Upstream, name));
+        let tcp_routes = config.users_of_any(Kind::TcpRoute, upstreams);
+        for (name, entry) in config.tcp_routes.select(tcp_routes) {
+            self.check_tcp_route(name, &entry.spec, config);
         }
     }
 
@@ -121,6 +134,7 @@ impl CompiledConfig {
         let route = Arc::new(route);
         self.remove_route(name);
         self.router.insert(&route);
+        self.index.insert(&route);
         self.endpoint_routes.insert(&route);
         self.protected_headers.add_route(&route);
         if route.raw_path {
@@ -132,6 +146,7 @@ impl CompiledConfig {
     fn remove_route(&mut self, name: &Name) {
         if let Some(route) = self.routes.remove(name) {
             self.router.remove(&route);
+            self.index.remove(&route);
             self.endpoint_routes.remove(&route);
             self.protected_headers.remove_route(&route);
             self.routes_version += 1;
@@ -141,9 +156,8 @@ impl CompiledConfig {
         }
     }
 
-    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes. A
-    /// route without its upstream closes the connections.
-    pub(super) fn install_tcp_routes(&mut self, config: &Config, has_removed_upstream: bool) {
+    /// Updates changed TCP routes. A route without its upstream closes the connections.
+    pub(super) fn install_tcp_routes(&mut self, config: &Config) {
         let old = self.config.tcp_routes.clone();
         for item in old.diff(&config.tcp_routes) {
             match item {
@@ -153,12 +167,6 @@ impl CompiledConfig {
                     self.warn_of_missing_listeners(name, &entry.spec);
                     self.put_tcp_route(name, entry, config);
                 }
-            }
-        }
-
-        if has_removed_upstream {
-            for (name, entry) in &config.tcp_routes {
-                self.check_tcp_route(name, &entry.spec, config);
             }
         }
     }

@@ -29,16 +29,9 @@ impl CompiledConfig {
                 self.install_site(name, &entry.spec, config);
             }
         }
-        if changed.is_empty() {
-            return;
-        }
 
-        for (name, entry) in &config.routes {
-            if let Some(site) = &entry.spec.site
-                && changed.contains(site)
-            {
-                self.put_route(name, entry, config);
-            }
+        for (name, entry) in config.routes_using(Kind::Site, &changed) {
+            self.put_route(name, entry, config);
         }
     }
 

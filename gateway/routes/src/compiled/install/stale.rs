@@ -1,27 +1,32 @@
-//! Finds the policies and routes that a new config makes stale, and the order in which to compile
+//! Finds the policies that a new config makes stale, and the order in which to compile
 //! the policies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Config, Entry, Kind, Name, PolicyCatalog, Route, objects::Diff, policy::Reference};
+use model::{Config, Kind, Name, PolicyCatalog, objects::Diff};
 use policy::Catalog;
 
-/// Returns the policies whose group overrides may have changed.
-pub(super) fn policies_with_changed_overrides<'a>(
+/// Returns the groups whose overrides have changed, by the overridden policy.
+pub(super) fn changed_overrides<'a>(
     old: &'a Config,
     new: &'a Config,
-) -> BTreeSet<&'a Name> {
-    let mut policies = BTreeSet::new();
-    for item in old.groups.diff(&new.groups) {
-        let (before, after) = match item {
-            Diff::Removed(_, entry) => (Some(entry), None),
-            Diff::Put(_, before, after) => (before, Some(after)),
-        };
-        for group in before.into_iter().chain(after) {
-            policies.extend(group.spec.policies.keys());
+) -> BTreeMap<&'a Name, Vec<&'a Name>> {
+    let mut groups = BTreeMap::<&Name, Vec<&Name>>::new();
+    for diff in old.groups.diff(&new.groups) {
+        let group = diff.name();
+        let versions = [old, new].map(|config| config.groups.get(group));
+        let policies: BTreeSet<&Name> = versions
+            .into_iter()
+            .flatten()
+            .flat_map(|entry| entry.spec.policies.keys())
+            .collect();
+        for policy in policies {
+            if old.override_of(policy, group) != new.override_of(policy, group) {
+                groups.entry(policy).or_default().push(group);
+            }
         }
     }
-    policies
+    groups
 }
 
 /// Returns the policies that refer to changed secrets, policies or files, or whose own keys have
@@ -54,54 +59,18 @@ pub(super) fn dependent_policies<'a>(
         changed.insert((Kind::Policy, &key.spec.policy));
         policies.insert(&key.spec.policy);
     }
-    if changed.is_empty() {
-        return policies;
-    }
-
-    let references: Vec<_> = new
-        .policies
-        .iter()
-        .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)))
-        .collect();
 
     // References can be transitive, so repeat until a round finds no further policy.
-    loop {
-        let count_before = policies.len();
-        for (name, references) in &references {
-            let is_stale = references
-                .iter()
-                .any(|reference| changed.contains(&(reference.kind, &reference.name)));
-            if is_stale {
-                policies.insert(*name);
-                changed.insert((Kind::Policy, *name));
+    while !changed.is_empty() {
+        let users = new.policies_using(&changed, catalog);
+        changed.clear();
+        for name in users {
+            if policies.insert(name) {
+                changed.insert((Kind::Policy, name));
             }
         }
-        if policies.len() == count_before {
-            return policies;
-        }
     }
-}
-
-/// True if a reference names a secret in `secrets`.
-pub fn names_any(references: &[Reference], secrets: &BTreeSet<&Name>) -> bool {
-    references
-        .iter()
-        .any(|reference| secrets.contains(&reference.name))
-}
-
-/// Returns the routes that add a secret in `secrets` to requests.
-pub fn routes_with_secrets<'c>(
-    config: &'c Config,
-    secrets: &BTreeSet<&Name>,
-) -> Vec<(&'c Name, &'c Entry<Route>)> {
-    if secrets.is_empty() {
-        return Vec::new();
-    }
-    config
-        .routes
-        .iter()
-        .filter(|(_, entry)| names_any(&entry.spec.secret_references(), secrets))
-        .collect()
+    policies
 }
 
 /// Sorts policies topologically: each comes after the policies that it references and may embed.

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use gateway_core::message::path;
-use model::{Objects, Owner, Team, team::HostPrefixes};
+use model::{Config, Owner};
 
 use super::Router;
 
 impl Router {
     /// Replaces the host prefixes of all teams.
-    pub(crate) fn set_teams(&mut self, teams: &Objects<Team>) {
-        self.host_prefixes = (!teams.is_empty()).then(|| Arc::new(HostPrefixes::new(teams)));
+    pub(crate) fn set_teams(&mut self, config: &Config) {
+        self.host_prefixes = (!config.teams.is_empty()).then(|| Arc::clone(config.host_prefixes()));
     }
 
     /// Returns the team of a request, or else the platform. `path` has no dot segments.
