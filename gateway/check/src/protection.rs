@@ -7,6 +7,7 @@ mod changed_conditions;
 mod compositions;
 mod conditional_refusals;
 pub(crate) mod gate_rules;
+mod heirs;
 pub(crate) mod losses;
 mod moved_members;
 mod moved_paths;
@@ -46,7 +47,7 @@ pub(crate) struct Comparison {
 pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -> Comparison {
     let moves = Moves::new(old, new);
     let mut selection = new.select(ops);
-    let mut others = moves.heirs();
+    let mut others = moves.indirect_heirs();
     if new.mtls.is_some()
         && ops.iter().any(|op| op.kind() == Kind::Certificate)
         && may_change_mtls(&old.compiled.config, &new.compiled.config)
@@ -54,7 +55,19 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
         others.extend(new.compiled.config.routes.keys());
     }
     others.retain(|name| selection.insert((Kind::Route, name)));
-    let mut gaps = new.find_gaps(&selection);
+
+    // The searches for overlaps and for files leave out the heirs that can show nothing new.
+    let heirs = moves.heirs();
+    let mut competing = selection.clone();
+    let mut serving = selection.clone();
+    let with_files = heirs::with_files(new, moves.gone(), &heirs);
+    serving.extend(with_files.into_iter().map(|name| (Kind::Route, name)));
+    let names = heirs.iter().map(|heir| &heir.route.name);
+    others.extend(names.filter(|name| selection.insert((Kind::Route, *name))));
+    if heirs::may_gain_overlap(new, moves.gone()) {
+        competing.clone_from(&selection);
+    }
+    let mut gaps = new.find_gaps_among(&selection, &competing);
 
     // A gap that the old config had too is no loss by this change, unless it grows. A search that
     // gives up says nothing about that, however often it has given up before.
@@ -67,7 +80,7 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
             rules: rules.as_ref(),
             ..View::new(old.compiled, &[])
         };
-        unconfirmed.find_gaps(&selection)
+        unconfirmed.find_gaps_among(&selection, &competing)
     };
     let is_gate = new.rules.is_some();
     let known = old_gaps.iter().flat_map(|gap| identities(gap, is_gate));
@@ -84,7 +97,7 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
     losses.extend(gaps.iter().filter(|gap| is_new(gap)).cloned());
 
     let old_ones: Vec<&Unprotected> = gaps.iter().filter(|gap| !is_new(gap)).collect();
-    let mut hidden = find_growth([old, new], &selection, &old_ones);
+    let mut hidden = find_growth([old, new], &selection, &competing, &old_ones);
     if is_gate {
         let answers = moves.covering_answers();
         hidden.extend(find_losses_beneath_kept_answers([old, new], ops, &answers));
@@ -104,7 +117,7 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
         });
     }
 
-    let mut second_ways = site_files::find(Some(old), new, &selection);
+    let mut second_ways = site_files::find(Some(old), new, &serving);
     second_ways.retain(|loss| {
         let mut found = losses.iter();
         !found.any(|found| found.from == loss.from && found.to == loss.to)
@@ -121,6 +134,7 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
 fn find_growth<'p>(
     [old, new]: [&'p View<'p>; 2],
     selection: &Selection<'_>,
+    competing: &Selection<'_>,
     gaps: &[&Unprotected],
 ) -> Vec<Unprotected> {
     let has = |cause| gaps.iter().any(|gap| gap.cause == cause);
@@ -132,7 +146,7 @@ fn find_growth<'p>(
         losses.retain(|loss| gaps.iter().any(|gap| gap.to == loss.to));
     }
     if has(LossCause::Overlap) {
-        losses.extend(outranked::find(new, selection, Some(old), &search));
+        losses.extend(outranked::find(new, competing, Some(old), &search));
     }
     losses.extend(search.unfinished().iter().map(losses::unfinished));
     losses

@@ -7,6 +7,7 @@
 //! gets the policy, and an *open* one does not.
 
 mod previous;
+mod targets;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,7 @@ use model::{
     drain::canonical_address,
 };
 
-use self::previous::Previous;
+use self::{previous::Previous, targets::Targets};
 use super::{
     losses::{Selection, View},
     moves::only_answers,
@@ -78,12 +79,18 @@ pub(crate) fn find<'p>(
 ) -> Vec<Unprotected> {
     let compiled = view.compiled;
     let config = &compiled.config;
-    if !has_avoidable_requirement(config) {
+    if !has_avoidable_requirement(compiled) {
+        return Vec::new();
+    }
+    let targets = Targets::new(config);
+    let selected = targets.select(selection);
+    if selected.is_empty() {
         return Vec::new();
     }
 
     let is_new = &|kind: Kind, name: &Name| selection.contains(&(kind, name));
-    let all_mappings = UpstreamMapping::by_upstream(compiled, is_new);
+    let all_upstreams: BTreeSet<&Name> = selected.iter().flatten().copied().collect();
+    let all_mappings = UpstreamMapping::by_upstream(compiled, &all_upstreams, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
     let prefixes = requirement_prefixes(config);
     let previous = previous.map(|old| Previous::new(old, view, selection));
@@ -95,7 +102,7 @@ pub(crate) fn find<'p>(
         is_new,
         losses: BTreeMap::new(),
     };
-    for upstreams in upstreams_by_target(config) {
+    for upstreams in selected {
         let tcp_route = upstreams
             .iter()
             .find_map(|name| tcp_routes.get(name).copied());
@@ -109,21 +116,11 @@ pub(crate) fn find<'p>(
             continue;
         }
 
-        let mut by_start = BTreeMap::<&str, Vec<&UpstreamMapping<'_>>>::new();
-        for mapping in mappings_to_target.clone() {
-            by_start.entry(mapping.start()).or_default().push(mapping);
-        }
+        let by_start = targets.by_start(mappings_to_target.clone(), is_tcp_new);
         // A team's route may get only a part of the paths that it matches.
         let mut prefixes = prefixes.clone();
-        let routes = mappings_to_target
-            .clone()
-            .map(|mapping| mapping.matched.route);
-        for team in routes.filter_map(|route| config.teams.get(route.team()?)) {
-            prefixes.extend(
-                team.spec
-                    .host_prefixes()
-                    .map(|host_prefix| host_prefix.prefix),
-            );
+        for mapping in mappings_to_target.clone() {
+            prefixes.extend(team_prefixes(config, mapping.matched.route));
         }
 
         // A rewrite gives a required prefix another name at the target.
@@ -222,13 +219,22 @@ fn find_inner_paths(
 }
 
 /// True if a route could get around a requirement. Only TCP routes get around a requirement that
-/// holds for all requests.
-fn has_avoidable_requirement(config: &Config) -> bool {
+/// holds for all requests. If it holds for some paths of all hosts, all other routes are in one
+/// [class](targets), unless they can alias pages.
+fn has_avoidable_requirement(compiled: &CompiledConfig) -> bool {
+    let config = &compiled.config;
     let has_tcp_routes = !config.tcp_routes.is_empty();
-    config
-        .requirements
-        .values()
-        .any(|entry| has_tcp_routes || entry.spec.listed_host_prefixes().next().is_some())
+    config.requirements.values().any(|entry| {
+        let mut listed = entry.spec.listed_host_prefixes();
+        has_tcp_routes || listed.any(|own| !own.host.is_empty() || compiled.has_aliasing_routes())
+    })
+}
+
+/// Returns the path prefixes that the team of a route owns.
+fn team_prefixes<'c>(config: &'c Config, route: &CompiledRoute) -> Vec<&'c str> {
+    let team = route.team().and_then(|name| config.teams.get(name));
+    let owned = team.into_iter().flat_map(|team| team.spec.host_prefixes());
+    owned.map(|host_prefix| host_prefix.prefix).collect()
 }
 
 /// Returns the path prefixes that requirements name, and the empty prefix for the root.

@@ -127,9 +127,18 @@ impl<'p> View<'p> {
     /// Returns the ways in which the selected objects let requests past a protection that this
     /// version states.
     pub(crate) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
+        self.find_gaps_among(selection, selection)
+    }
+
+    /// Like [`Self::find_gaps`], but finds only the overlaps of the `competing` routes.
+    pub(super) fn find_gaps_among(
+        &self,
+        selection: &Selection<'_>,
+        competing: &Selection<'_>,
+    ) -> Vec<Unprotected> {
         let search = Search::new(&[&self.compiled.config], self.compiled.routes.len());
         let mut gaps = bypasses::find(self, selection, None, &search);
-        gaps.extend(outranked::find(self, selection, None, &search));
+        gaps.extend(outranked::find(self, competing, None, &search));
         gaps.extend(wider_routes::find(self, selection, &search));
         gaps.extend(operations::find(self, selection));
         gaps.extend(search.unfinished().iter().map(unfinished));

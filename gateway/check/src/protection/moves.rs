@@ -11,7 +11,9 @@ use std::{
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
 use gateway_routes::{CompiledConfig, CompiledRoute};
-use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::HostPrefix};
+use model::{
+    Config, HostPattern, Kind, Name, api::Unprotected, objects::Diff, requirement::HostPrefix,
+};
 
 use super::{
     bypasses,
@@ -121,8 +123,19 @@ impl<'p> Moves<'p> {
         host_match.counterpart(other.compiled).filter(|_| !is_moved)
     }
 
-    /// Returns the routes that may get requests of other routes, although they need not change.
-    pub(crate) fn heirs(&self) -> BTreeSet<&'p Name> {
+    /// Returns the host matches that the change removes.
+    pub(super) fn gone(&self) -> &[HostMatch<'p>] {
+        &self.gone
+    }
+
+    /// Returns the new host matches that may get the requests of the gone ones.
+    pub(super) fn heirs(&self) -> Vec<&HostMatch<'p>> {
+        self.heirs.host_matches().collect()
+    }
+
+    /// Returns the further routes that may get the requests or the targets of other routes,
+    /// although they need not change.
+    pub(super) fn indirect_heirs(&self) -> BTreeSet<&'p Name> {
         let compiled = self.new.compiled;
         // A spelling that two routes have claimed is refused. Either route can lose its claim, by
         // another target or by a new route.
@@ -143,7 +156,7 @@ impl<'p> Moves<'p> {
                 .any(|matcher| matcher.path.has_capitals())
         });
 
-        let indexes = [&self.heirs, &near_claimants, &near_added].into_iter();
+        let indexes = [&near_claimants, &near_added].into_iter();
         let host_matches = indexes.flat_map(HostMatchIndex::host_matches);
         let mut names: BTreeSet<&Name> = host_matches
             .map(|host_match| &host_match.route.name)
@@ -541,8 +554,10 @@ fn routes_to<'c>(
     compiled: &'c CompiledConfig,
     upstreams: &BTreeSet<&Name>,
 ) -> impl Iterator<Item = &'c Arc<CompiledRoute>> {
-    let routes = (!upstreams.is_empty()).then(|| compiled.routes.values());
-    let routes = routes.into_iter().flatten();
+    let users = compiled.config.routes_using(Kind::Upstream, upstreams);
+    let routes = users
+        .into_iter()
+        .filter_map(|(name, _)| compiled.routes.get(name));
     routes.filter(|route| route.upstreams().any(|name| upstreams.contains(name)))
 }
 

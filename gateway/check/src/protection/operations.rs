@@ -14,7 +14,7 @@ use model::{
     Kind, Name,
     api::{LossCause, LossKind, Unprotected},
 };
-use policy::Operations;
+use policy::{Operations, Stage};
 
 use super::losses::{Selection, View};
 use crate::{
@@ -28,7 +28,10 @@ pub(crate) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotecte
     if !selection.iter().any(|(kind, _)| *kind == Kind::Route) {
         return losses;
     }
-    for name in view.compiled.config.policies.keys() {
+    let config = &view.compiled.config;
+    let types = view.compiled.catalog.iter();
+    let transforming = types.filter(|kind| kind.stage == Stage::Transform);
+    for name in transforming.flat_map(|kind| config.policies_of_type(kind.name)) {
         if let Some(policy) = transforming_policy(&view.affected, name)
             && let Some(operations) = policy.for_groups(&[]).inner().operations()
         {
@@ -97,8 +100,8 @@ impl Search<'_> {
             .take(HOSTS_MAX)
             .collect();
         let routes = config
-            .routes
-            .iter()
+            .routes_with_policies(&BTreeSet::from([self.policy]))
+            .into_iter()
             .filter(|(name, entry)| config.policies_of(name, &entry.spec).contains(self.policy));
 
         let mut losses = Vec::new();

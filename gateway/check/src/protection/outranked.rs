@@ -78,13 +78,10 @@ pub(crate) fn find<'p>(
             {
                 continue;
             }
-            let guarded = view.routed(host_match.host, host_match.matched().stated());
             let open = competitors.iter().copied().filter(|competitor| {
                 competitor.may_take_from(host_match)
                     && search.spend(host_match.route, STEPS_PER_PAIR)
-                    && guarded
-                        .loss(view.routed(host_match.host, competitor.matched().stated()))
-                        .is_some()
+                    && lacks_protection(view, host_match, competitor)
             });
             // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
             let (exceptions, others): (Vec<_>, Vec<_>) =
@@ -125,6 +122,17 @@ pub(crate) fn find<'p>(
         }
     }
     losses.into_values().collect()
+}
+
+/// True if the route of `competitor` lacks a protection that the route of `guard` states.
+pub(super) fn lacks_protection(
+    view: &View<'_>,
+    guard: &HostMatch<'_>,
+    competitor: &HostMatch<'_>,
+) -> bool {
+    let guarded = view.routed(guard.host, guard.matched().stated());
+    let open = view.routed(guard.host, competitor.matched().stated());
+    guarded.loss(open).is_some()
 }
 
 /// Searches for a request that `competitor` takes from `host_match`, if given among the requests of

@@ -59,9 +59,11 @@ pub(crate) fn may_have_equal(catalog: &Catalog, config: &Config, name: &Name) ->
             })
         })
     };
-    config.policies.iter().any(|(other, entry)| {
-        other != name && entry.spec.kind == own.kind && has_same_settings(&entry.spec)
-    })
+    let others = config
+        .policies_of_type(&own.kind)
+        .filter(|other| *other != name);
+    let mut entries = others.filter_map(|other| config.policies.get(other));
+    entries.any(|entry| has_same_settings(&entry.spec))
 }
 
 /// True if both views share their policies, and the address lists that these use.

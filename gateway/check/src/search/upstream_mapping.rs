@@ -37,13 +37,14 @@ pub(crate) struct UpstreamMapping<'p> {
 }
 
 impl<'p> UpstreamMapping<'p> {
-    /// Returns the mappings of all routes with upstreams, by their upstream.
+    /// Returns the mappings of the routes to these upstreams, by their upstream.
     pub(crate) fn by_upstream(
         compiled: &'p CompiledConfig,
+        upstreams: &BTreeSet<&Name>,
         is_new: &dyn Fn(Kind, &Name) -> bool,
     ) -> BTreeMap<&'p Name, Vec<Self>> {
         let mut mappings = BTreeMap::<&Name, Vec<Self>>::new();
-        for (name, entry) in &compiled.config.routes {
+        for (name, entry) in compiled.config.routes_using(Kind::Upstream, upstreams) {
             let Some(route) = compiled.routes.get(name) else {
                 continue;
             };

@@ -298,3 +298,23 @@ fn a_bypass_between_the_routes_of_a_team_names_no_path_of_another_owner() {
     assert_warning(&warnings, "route pay.b reaches paths of upstream u");
     assert!(!warnings[0].contains("hush"), "{warnings:?}");
 }
+
+#[test]
+fn a_rewrite_gets_around_a_requirement_for_all_hosts() {
+    let on_host = |host: &str| json!({"hosts": [host], "upstream": "u"});
+    let mut config = Config::default();
+    let document = json!({
+        "upstreams": {"u": {"targets": [{"address": "10.0.0.1:80"}]}},
+        "policies": {"keys": {"type": "api-key"}},
+        "routes": {"a": on_host("a"), "b": on_host("b")},
+        "requirements": {"internal": {"for": ["/internal"], "policies": ["keys"]}},
+    });
+    assert_warning(&apply(&mut config, document), "");
+
+    // Either route of the bypass may be the new one.
+    let stripping = rewriting("c", json!({"prefix": "/v1"}), json!({"prefix": "/"}));
+    for routes in [json!({"c": stripping}), json!({"d": on_host("d")})] {
+        let warnings = apply(&mut config, json!({"routes": routes}));
+        assert_warning(&warnings, "GET c/v1/internal ");
+    }
+}

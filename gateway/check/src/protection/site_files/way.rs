@@ -14,7 +14,7 @@ use gateway_routes::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    AccessList, HostPattern, Name, PolicyCatalog,
+    AccessList, HostPattern, Kind, Name, PolicyCatalog,
     api::{LossKind, Unprotected},
 };
 use policy::Stage;
@@ -61,8 +61,11 @@ pub(super) struct Visit<'w, 'p> {
 
 pub(super) fn routes_by_site(compiled: &CompiledConfig) -> Routes<'_> {
     let mut routes = Routes::new();
-    for route in compiled.routes.values() {
-        if let Some(site) = route.site() {
+    let sites: BTreeSet<&Name> = compiled.config.sites.keys().collect();
+    for (name, _) in compiled.config.routes_using(Kind::Site, &sites) {
+        if let Some(route) = compiled.routes.get(name)
+            && let Some(site) = route.site()
+        {
             routes.entry(site).or_default().push(route);
         }
     }

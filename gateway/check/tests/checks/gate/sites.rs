@@ -96,6 +96,22 @@ fn refusal(before: &Config, ops: &[Op]) -> String {
 }
 
 #[test]
+fn a_deleted_route_must_not_uncover_a_protected_file() {
+    let cover = |name: &str, prefix: &str| {
+        let matches = json!([{"path": {"prefix": prefix}}]);
+        route_with(name, json!({"hosts": ["b.example"], "match": matches}))
+    };
+    let (before, _) = shop(&FILES);
+    let before = before.with_ops(&[
+        site_route("b", "b.example", "/", json!({})),
+        cover("api", "/api"),
+        cover("staff", "/admin"),
+    ]);
+    assert_eq!(flag(&before, &[delete(Kind::Route, "api")]), "");
+    assert_eq!(flag(&before, &[delete(Kind::Route, "staff")]), "keys");
+}
+
+#[test]
 fn another_host_or_a_rewrite_must_not_reach_a_protected_file() {
     let (before, _) = shop(&FILES);
     let rewrite = |path: Value| json!({"request": {"path": path}});
