@@ -13,7 +13,7 @@
 //! - A mere redirect or health check on port 80 does not close a site of nginx on port 8080, unless
 //!   that site listens only on loopback.
 
-use std::net::IpAddr;
+use std::{collections::HashSet, net::IpAddr};
 
 use crate::address::split_port;
 
@@ -25,7 +25,7 @@ pub(crate) const INTERNAL: &str =
     "may be internal: other parts of the config listen on another address or port";
 
 /// The clients that can reach an address, from few to many.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Reach {
     /// A loopback address or a Unix socket.
     Local,
@@ -55,7 +55,7 @@ impl Reach {
 }
 
 /// An address on which the old gateway accepts clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Listener {
     /// Empty for all addresses.
     pub(crate) host: String,
@@ -156,6 +156,14 @@ impl Listener {
             .filter(|other| other.is_tls == self.is_tls || other.reach > self.reach);
         comparable.any(|other| other.covers(self) && !self.covers(other))
     }
+}
+
+/// Returns each listener once. Thousands of sites may have the same few.
+pub(crate) fn distinct(listeners: impl Iterator<Item = Listener>) -> Vec<Listener> {
+    let mut seen = HashSet::new();
+    listeners
+        .filter(|listener| seen.insert(listener.clone()))
+        .collect()
 }
 
 /// True if a site may be internal: the config has a listener whose clients may have been unable to

@@ -13,7 +13,10 @@ mod route;
 mod skipped;
 mod users;
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 use model::{
     Change, Config, Kind, Name, Op, Revision, address_list::NETWORKS_FILE, check, document,
@@ -90,6 +93,10 @@ pub(crate) struct Output {
     start: SourcePosition,
     pub(crate) options: Options,
     objects: BTreeMap<(Kind, String), Object>,
+    /// The names of the added objects, by kind and by the hash of a value that they have or had.
+    names_by_value: HashMap<(Kind, u64), BTreeSet<String>>,
+    /// The last suffix for each preferred name. All lower ones are taken.
+    suffixes: HashMap<(Kind, String), usize>,
     /// The rule of each route, so that the route can still be closed.
     rules: BTreeMap<String, (Rule, PathMode)>,
     /// Maps the old names of groups and consumers to their new names.
@@ -106,11 +113,13 @@ pub(crate) struct Output {
     /// The consumer of each API key or password. The script stores them with one command.
     pub(crate) keys: BTreeMap<String, String>,
     certificates: Vec<certificates::Certificate>,
+    /// The index in `certificates` by the flags for the files, or else by the ordered hosts.
+    certificate_indexes: HashMap<Vec<String>, usize>,
     /// True if all certificates get the minimum version TLS 1.3.
     pub(crate) requires_tls13: bool,
     sites: Vec<ports::Site>,
     /// Objects that the document refers to, but does not define.
-    outside: Vec<(Kind, String)>,
+    outside: BTreeSet<(Kind, String)>,
 }
 
 impl Output {
@@ -128,17 +137,19 @@ impl Output {
     }
 
     /// Returns a name that no object of this kind has yet.
-    fn unique_name(&self, kind: Kind, preferred_name: &str) -> String {
+    fn unique_name(&mut self, kind: Kind, preferred_name: &str) -> String {
         let name = match text::name(preferred_name) {
             name if name.is_empty() => kind.singular().replace('_', "-"),
             name => name,
         };
 
+        let key = (kind, name.clone());
+        let mut number = self.suffixes.get(&key).copied().unwrap_or(2);
         let mut candidate = name.clone();
-        let mut number = 1;
         while self.get(kind, &candidate).is_some() || self.refers_to(kind, &candidate) {
-            number += 1;
             candidate = format!("{name}-{number}");
+            self.suffixes.insert(key.clone(), number);
+            number += 1;
         }
         candidate
     }
@@ -154,7 +165,16 @@ impl Output {
         let name = self.unique_name(kind, preferred_name);
         self.objects
             .insert((kind, name.clone()), Object::new(value, comments));
+        self.index_value(kind, &name);
         name
+    }
+
+    /// Lets [`Self::share`] find an object by its current value.
+    fn index_value(&mut self, kind: Kind, name: &str) {
+        if let Some(hash) = self.get(kind, name).map(hash_value) {
+            let names = self.names_by_value.entry((kind, hash)).or_default();
+            names.insert(name.to_owned());
+        }
     }
 
     /// Adds a TCP route, and counts it. An earlier route keeps its connections. A route with too
@@ -239,9 +259,12 @@ impl Output {
         position: &SourcePosition,
     ) -> String {
         let base_name = text::name(preferred_name);
-        for ((object_kind, name), object) in &self.objects {
-            if *object_kind == kind && name.starts_with(&base_name) && object.value == value {
-                return name.clone();
+        if let Some(names) = self.names_by_value.get(&(kind, hash_value(&value))) {
+            let similar = names.range(base_name.clone()..);
+            for name in similar.take_while(|name| name.starts_with(&base_name)) {
+                if self.get(kind, name) == Some(&value) {
+                    return name.clone();
+                }
             }
         }
         self.add(kind, preferred_name, value, vec![position.to_string()])
@@ -263,6 +286,7 @@ impl Output {
     pub(crate) fn edit(&mut self, kind: Kind, name: &str, edit: impl FnOnce(&mut Value)) {
         if let Some(object) = self.objects.get_mut(&(kind, name.to_owned())) {
             edit(&mut object.value);
+            self.index_value(kind, name);
         }
     }
 
@@ -303,7 +327,7 @@ impl Output {
 
     /// Records a reference to an object outside the document.
     pub(crate) fn refer(&mut self, kind: Kind, name: &str) {
-        self.outside.push((kind, name.to_owned()));
+        self.outside.insert((kind, name.to_owned()));
     }
 
     /// True if the document already refers to this outside object.
@@ -480,6 +504,10 @@ impl Output {
         });
         config
     }
+}
+
+fn hash_value(value: &Value) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
 /// Divides a list among objects that may each have `length_max` items. An empty list still needs

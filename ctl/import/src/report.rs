@@ -76,6 +76,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     entries: Vec<Entry>,
+    /// The index in `entries` for each effect and text.
+    indexes: BTreeMap<(Effect, String), usize>,
     /// The final names of the routes that were made from each rule.
     routes: BTreeMap<Origin, Vec<String>>,
 }
@@ -125,12 +127,9 @@ impl Report {
 
     /// Finds or adds the entry with this effect and text, and adds the position to it.
     fn entry(&mut self, effect: Effect, position: &SourcePosition, text: String) -> &mut Entry {
-        let existing = self
-            .entries
-            .iter()
-            .position(|entry| entry.finding.effect == effect && entry.finding.text == text);
-        let index = existing.unwrap_or(self.entries.len());
-        if existing.is_none() {
+        let next = self.entries.len();
+        let index = *self.indexes.entry((effect, text.clone())).or_insert(next);
+        if index == next {
             let finding = Finding {
                 effect,
                 text,
@@ -144,9 +143,7 @@ impl Report {
         }
 
         let entry = &mut self.entries[index];
-        if !entry.finding.positions.contains(position) {
-            entry.finding.positions.push(position.clone());
-        }
+        entry.finding.positions.push(position.clone());
         entry
     }
 
@@ -163,6 +160,7 @@ impl Report {
             }
             remove_repeats(&mut finding.routes);
             finding.positions.sort();
+            finding.positions.dedup();
             findings.push(finding);
         }
 

@@ -1,6 +1,6 @@
 //! The commands that store certificates and turn on their renewal.
 
-use std::net::IpAddr;
+use std::{collections::HashMap, net::IpAddr};
 
 use model::{Kind, certificate::HOSTS_MAX};
 
@@ -78,11 +78,7 @@ impl Output {
             text::shell(chain),
             text::shell(key)
         );
-        let existing = self
-            .certificates
-            .iter_mut()
-            .find(|certificate| certificate.files == files);
-        if let Some(existing) = existing {
+        if let Some(existing) = self.find_or_reserve(vec![files.clone()]) {
             existing.hosts.extend_from_slice(hosts);
             return;
         }
@@ -115,11 +111,7 @@ impl Output {
             if group.is_empty() && !hosts.is_empty() {
                 continue;
             }
-            let is_ordered = self
-                .certificates
-                .iter()
-                .any(|certificate| certificate.files.is_empty() && certificate.hosts == group);
-            if !is_ordered {
+            if self.find_or_reserve(group.to_vec()).is_none() {
                 self.certificates.push(Certificate {
                     preferred_name: group.first().cloned().unwrap_or_default(),
                     chain: String::new(),
@@ -130,6 +122,13 @@ impl Output {
                 });
             }
         }
+    }
+
+    /// Returns the certificate with this key. If there is none, the next added one gets the key.
+    fn find_or_reserve(&mut self, key: Vec<String>) -> Option<&mut Certificate> {
+        let next = self.certificates.len();
+        let index = *self.certificate_indexes.entry(key).or_insert(next);
+        self.certificates.get_mut(index)
     }
 
     /// True if the script uploads a certificate.
@@ -151,17 +150,12 @@ impl Output {
     /// options. Otherwise each would serve all names in the file. A certificate with too many hosts
     /// becomes several.
     fn separate_shared_files(&mut self) {
-        let chains: Vec<String> = self
-            .certificates
-            .iter()
-            .map(|certificate| certificate.chain.clone())
-            .collect();
+        let mut counts = HashMap::<String, usize>::new();
+        for certificate in &self.certificates {
+            *counts.entry(certificate.chain.clone()).or_default() += 1;
+        }
         for mut certificate in std::mem::take(&mut self.certificates) {
-            let same_chain_count = chains
-                .iter()
-                .filter(|chain| **chain == certificate.chain)
-                .count();
-            if certificate.chain.is_empty() || same_chain_count == 1 {
+            if certificate.chain.is_empty() || counts[&certificate.chain] == 1 {
                 self.certificates.push(certificate);
                 continue;
             }

@@ -1,7 +1,12 @@
 //! Reports the ports that the nodes need, and the routes that these ports expose to more clients.
 
 use super::Output;
-use crate::{Effect, SourcePosition, listener::Listener, report::Origin, text};
+use crate::{
+    Effect, SourcePosition,
+    listener::{self, Listener},
+    report::Origin,
+    text,
+};
 
 /// A part of the old config that is opened, with its listeners.
 #[derive(Debug)]
@@ -23,11 +28,10 @@ impl Site {
 
 /// Returns the listeners that a node can bind together, by scheme and port. A port has only one
 /// scheme, and its most public addresses include the others.
-fn needed_listeners(sites: &[Site]) -> Vec<&Listener> {
-    let all = || sites.iter().flat_map(|site| &site.listeners);
+fn needed_listeners(all: &[Listener]) -> Vec<&Listener> {
     let mut needed = Vec::new();
-    for listener in all() {
-        let is_replaced = all().any(|other| {
+    for listener in all {
+        let is_replaced = all.iter().any(|other| {
             other.port == listener.port
                 && (other.reach, other.is_tls) > (listener.reach, listener.is_tls)
         });
@@ -76,7 +80,8 @@ impl Output {
     /// Reports the ports of all sites, unless these are only 80 and 443.
     pub(super) fn report_ports(&mut self) {
         let sites = std::mem::take(&mut self.sites);
-        let needed = needed_listeners(&sites);
+        let all = listener::distinct(sites.iter().flat_map(|site| &site.listeners).cloned());
+        let needed = needed_listeners(&all);
         for site in &sites {
             if !site.listeners.iter().all(Listener::has_standard_port) {
                 self.report_step(&site.position, describe_flags(&needed));
