@@ -25,6 +25,7 @@ mod node;
 mod openapi;
 mod order;
 mod output;
+mod overlaps;
 mod path;
 mod pattern;
 mod report;

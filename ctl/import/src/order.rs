@@ -16,7 +16,7 @@ mod regexes;
 
 use std::{
     cmp::Ordering,
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
 };
 
 use model::HostPattern;
@@ -24,8 +24,9 @@ use model::HostPattern;
 use crate::{
     host,
     output::Output,
+    overlaps::Overlaps,
     path::{Path, Rank},
-    report::{Effect, Report},
+    report::{Effect, Origin, Report},
     rule::{Condition, Rewrite, Rule},
 };
 
@@ -73,14 +74,27 @@ fn remove_idle_placeholders(rules: &mut Vec<Rule>) {
 /// cause new conflicts. The search therefore repeats until a pass finds none.
 fn solve_conflicts(rules: &mut Vec<Rule>, findings: &mut Report) {
     let mut solved = HashSet::new();
+    let mut overlaps = Overlaps::new(rules);
     for _ in 0..PASSES_MAX {
         let mut has_changed = false;
         for winner in 0..rules.len() {
-            for loser in 0..rules.len() {
+            let count = rules.len();
+            let mut losers = overlaps.find(&rules[winner]);
+            while let Some(loser) = losers.pop_first()
+                && loser < count
+            {
                 while let Some(conflict) = Conflict::find(rules, winner, loser, &solved) {
+                    let conditions = rules[winner].conditions.clone();
                     solved.insert(conflict.key(rules));
                     conflict.solve(rules, findings);
                     has_changed = true;
+
+                    overlaps.update(loser, &rules[loser]);
+                    overlaps.add_appended(rules);
+                    if rules[winner].conditions != conditions {
+                        overlaps.update(winner, &rules[winner]);
+                        losers = overlaps.find(&rules[winner]).split_off(&(loser + 1));
+                    }
                 }
             }
         }
@@ -93,12 +107,19 @@ fn solve_conflicts(rules: &mut Vec<Rule>, findings: &mut Report) {
 /// Merges rules that come from the same route and differ only in their conditions.
 fn merge(rules: Vec<Rule>) -> Vec<Rule> {
     let mut merged: Vec<Rule> = Vec::new();
+    let mut indexes_by_origin = BTreeMap::<Origin, Vec<usize>>::new();
     for mut rule in rules {
-        let Some(earlier) = merged.iter_mut().find(|earlier| can_merge(earlier, &rule)) else {
+        let indexes = indexes_by_origin.entry(rule.origin()).or_default();
+        let Some(&index) = indexes
+            .iter()
+            .find(|&&index| can_merge(&merged[index], &rule))
+        else {
+            indexes.push(merged.len());
             merged.push(rule);
             continue;
         };
 
+        let earlier = &mut merged[index];
         rule.conditions
             .retain(|condition| !earlier.conditions.contains(condition));
         earlier.conditions.extend(rule.conditions);
@@ -110,8 +131,7 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
 }
 
 fn can_merge(left: &Rule, right: &Rule) -> bool {
-    let has_same_origin = left.name == right.name && left.position == right.position;
-    has_same_origin && left.hosts == right.hosts && left.has_same_handling(right)
+    left.hosts == right.hosts && left.has_same_handling(right)
 }
 
 /// Removes each match that an earlier rule has for the same host, and handles alike. Such rules are

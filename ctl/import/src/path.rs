@@ -143,7 +143,7 @@ impl Path {
     }
 
     /// Like [`Path::start`], but faster, and possibly shorter.
-    fn plain_start(&self) -> &str {
+    pub(crate) fn plain_start(&self) -> &str {
         match self {
             Self::Exact(path)
             | Self::Start(path)
@@ -157,7 +157,7 @@ impl Path {
 
     /// False if no path matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
-        // Every pair of routes is compared, so decide most pairs without parsing a regex.
+        // Decide most pairs without parsing a regex.
         let left = self.plain_start();
         let right = other.plain_start();
         if !left.starts_with(right) && !right.starts_with(left) {

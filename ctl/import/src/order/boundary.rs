@@ -8,6 +8,7 @@ use super::{narrow, synthetic_copy};
 use crate::{
     Effect, host,
     output::Output,
+    overlaps::Overlaps,
     path::Path,
     rule::{Condition, Rule, Treatment},
 };
@@ -18,12 +19,14 @@ use crate::{
 /// `whole_segments` is set. A prefix rewrite can't be applied to such paths, so a rule with one
 /// loses them. They get 404 if they would otherwise fall through to a rule with fewer checks.
 pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
+    let mut overlaps = Overlaps::new(rules);
     for rule_index in 0..rules.len() {
         for condition_index in 0..rules[rule_index].conditions.len() {
             let condition = rules[rule_index].conditions[condition_index].clone();
             let Path::Start(start) = &condition.path else {
                 continue;
             };
+            overlaps.add_appended(rules);
 
             let base = start.trim_end_matches('/').to_owned();
             let with_path = |path| Condition {
@@ -35,10 +38,22 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
                 rules[rule_index].conditions[condition_index].path = Path::ANY;
             } else if !has_trailing_slash {
                 rules[rule_index].conditions[condition_index].path = Path::Below(base.clone());
-                handle_partial_segments(rules, rule_index, with_path(Path::Longer(base)), output);
+                handle_partial_segments(
+                    rules,
+                    &overlaps,
+                    rule_index,
+                    with_path(Path::Longer(base)),
+                    output,
+                );
             } else {
                 rules[rule_index].conditions[condition_index].path = Path::Inside(base.clone());
-                preserve_exact_path(rules, rule_index, &with_path(Path::Exact(base)), output);
+                preserve_exact_path(
+                    rules,
+                    &overlaps,
+                    rule_index,
+                    &with_path(Path::Exact(base)),
+                    output,
+                );
             }
         }
     }
@@ -47,12 +62,13 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
 /// Handles the partial-segment matches of the old rule, such as `/ab` for `/a`.
 fn handle_partial_segments(
     rules: &mut Vec<Rule>,
+    overlaps: &Overlaps,
     rule_index: usize,
     longer: Condition,
     output: &mut Output,
 ) {
     // Without an extra condition, these paths fall through to the next overlapping rule.
-    let next = find_next_overlap(rules, rule_index, &longer);
+    let next = find_next_overlap(rules, overlaps, rule_index, &longer);
     let next_is_equivalent = next.is_some_and(|(next, condition)| {
         let covers_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
         next.treats_alike(&rules[rule_index])
@@ -113,15 +129,14 @@ fn not_found_rule(rule: &Rule, condition: Condition) -> Rule {
 /// match `/a` get an exact condition for it.
 fn preserve_exact_path(
     rules: &mut Vec<Rule>,
+    overlaps: &Overlaps,
     rule_index: usize,
     exact: &Condition,
     output: &mut Output,
 ) {
     let rule = rules[rule_index].clone();
-    let mut others: Vec<&Rule> = rules
-        .iter()
-        .filter(|other| rule.shares_host(other))
-        .collect();
+    let mut others = overlaps.select(rules, &rule);
+    others.retain(|other| rule.shares_host(other));
     others.sort_by_key(|other| other.rank);
 
     let mut copies = Vec::new();
@@ -211,12 +226,14 @@ fn covers_except_path(
 /// Returns the next rule by rank that overlaps `condition`, and its overlapping condition.
 fn find_next_overlap<'r>(
     rules: &'r [Rule],
+    overlaps: &Overlaps,
     rule_index: usize,
     condition: &Condition,
 ) -> Option<(&'r Rule, &'r Condition)> {
     let rule = &rules[rule_index];
-    rules
-        .iter()
+    overlaps
+        .select(rules, rule)
+        .into_iter()
         .filter(|later| later.rank > rule.rank && rule.shares_host(later))
         .filter_map(|later| {
             let overlap = later

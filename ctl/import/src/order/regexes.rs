@@ -2,6 +2,7 @@
 
 use super::{folders, literals};
 use crate::{
+    overlaps::Overlaps,
     path::Path,
     rule::{Condition, Rewrite, Rule},
     text,
@@ -77,6 +78,7 @@ pub(super) fn lower(rule: &mut Rule, index: usize) {
 
 /// Pads regexes of the same rank to preserve their order, because Phalanx prefers the longest one.
 pub(super) fn pad(rules: &mut [Rule]) {
+    let mut overlaps = Overlaps::new(rules);
     // Go backwards, because each regex must exceed the final lengths of the later ones.
     for rule_index in (0..rules.len()).rev() {
         for index in 0..rules[rule_index].conditions.len() {
@@ -86,8 +88,9 @@ pub(super) fn pad(rules: &mut [Rule]) {
             }
 
             let text = condition.path.to_regex();
+            let others = overlaps.select(rules, &rules[rule_index]);
             let padding =
-                length_to_win(rules, &rules[rule_index], condition).saturating_sub(text.len());
+                length_to_win(&others, &rules[rule_index], condition).saturating_sub(text.len());
             let rule = &mut rules[rule_index];
             if padding > 0 {
                 // A leading `^` always matches, so it is harmless padding.
@@ -97,14 +100,15 @@ pub(super) fn pad(rules: &mut [Rule]) {
             // This can make the regex longer, so it must happen before earlier rules are padded.
             literals::preserve_regex(&mut rule.conditions[index].path);
         }
+        overlaps.update(rule_index, &rules[rule_index]);
     }
 }
 
 /// Returns the length that the regex of a condition needs to win against later rules.
-fn length_to_win(rules: &[Rule], rule: &Rule, condition: &Condition) -> usize {
+fn length_to_win(others: &[&Rule], rule: &Rule, condition: &Condition) -> usize {
     let rank = condition.path.rank();
     let mut length = 0;
-    for later in rules {
+    for later in others {
         if later.rank <= rule.rank || later.treats_alike(rule) {
             continue;
         }

@@ -9,6 +9,7 @@
 use super::Output;
 use crate::{
     Effect,
+    overlaps::Overlaps,
     path::Path,
     rule::{Rewrite, Rule},
 };
@@ -49,26 +50,30 @@ const GENERAL_MESSAGE: &str = "unusual paths and forwarding headers are treated 
 impl Output {
     /// Returns the path mode of each rule.
     pub(super) fn choose_path_modes(&self, rules: &[Rule], source: Source) -> Vec<PathMode> {
-        let delegated: Vec<&Rule> = rules
-            .iter()
-            .filter(|rule| self.old_gateway_for(rule).is_some())
-            .collect();
-        rules
-            .iter()
-            .map(|rule| choose_path_mode(rule, rules, &delegated, source))
-            .collect()
+        let overlaps = Overlaps::new(rules);
+        let mut modes = Vec::new();
+        for rule in rules {
+            let others = overlaps.select(rules, rule);
+            let mut delegated = others.clone();
+            delegated.retain(|other| self.old_gateway_for(other).is_some());
+            modes.push(choose_path_mode(rule, &others, &delegated, source));
+        }
+        modes
     }
 
     /// Reports paths such as `/a/` that the exact route for `/a` takes, because it responds with an
     /// error or has a further policy. Many targets ignore a trailing slash.
     pub(super) fn report_trailing_slashes(&mut self, rules: &[Rule]) {
+        let overlaps = Overlaps::new(rules);
         for guard in rules {
             let is_error = self.responds_with_error(guard);
             for condition in &guard.conditions {
                 let Path::Exact(path) = &condition.path else {
                     continue;
                 };
-                let Some((rule, forwarded_path)) = find_route_with_slash(rules, guard, path) else {
+                let others = overlaps.select(rules, guard);
+                let Some((rule, forwarded_path)) = find_route_with_slash(&others, guard, path)
+                else {
                     continue;
                 };
                 if !is_error && !self.has_further_policy(guard, rule) {
@@ -147,7 +152,7 @@ impl Output {
 }
 
 /// Returns the path mode of one rule. `delegated` has the rules that forward to the old gateway.
-fn choose_path_mode(rule: &Rule, rules: &[Rule], delegated: &[&Rule], source: Source) -> PathMode {
+fn choose_path_mode(rule: &Rule, rules: &[&Rule], delegated: &[&Rule], source: Source) -> PathMode {
     let is_exact = rule
         .conditions
         .iter()
@@ -170,6 +175,7 @@ fn choose_path_mode(rule: &Rule, rules: &[Rule], delegated: &[&Rule], source: So
 
     let scrubbing = rules
         .iter()
+        .copied()
         .filter(|other| scrubs_more_headers(other, rule));
     let mut guards = delegated.iter().copied().chain(scrubbing);
     if guards.any(|guard| could_bypass(rule, guard)) {
@@ -182,13 +188,14 @@ fn choose_path_mode(rule: &Rule, rules: &[Rule], delegated: &[&Rule], source: So
 /// Returns the rule and condition that forward `path` with a trailing slash, if they also match
 /// `path`.
 fn find_route_with_slash<'r>(
-    rules: &'r [Rule],
+    rules: &[&'r Rule],
     guard: &Rule,
     path: &str,
 ) -> Option<(&'r Rule, &'r Path)> {
     let with_slash = Path::Exact(format!("{path}/"));
     let matching = rules
         .iter()
+        .copied()
         .filter(|rule| rule.shares_host(guard))
         .filter_map(|rule| {
             let condition = rule

@@ -1,15 +1,17 @@
 //! Routers that repeat each other, as when both labels and a file describe a container.
 
-use crate::{Effect, output::Output, rule::Rule};
+use crate::{Effect, output::Output, overlaps::Overlaps, rule::Rule};
 
 /// Removes from each rule the hosts that an earlier rule serves with the same conditions and
 /// treatment. Drops a rule that has no hosts left. Phalanx refuses two routes for the same
 /// requests.
 pub(super) fn remove(rules: impl Iterator<Item = Rule>, output: &mut Output) -> Vec<Rule> {
     let mut unique: Vec<Rule> = Vec::new();
+    let mut overlaps = Overlaps::default();
     for mut rule in rules {
+        overlaps.add_appended(&unique);
         let mut served_hosts: Vec<&str> = Vec::new();
-        for earlier in &unique {
+        for earlier in overlaps.select(&unique, &rule) {
             if earlier.conditions == rule.conditions && earlier.treats_alike(&rule) {
                 served_hosts.extend(earlier.patterns());
             }
