@@ -9,6 +9,7 @@ mod cache;
 mod condition;
 mod directives;
 mod escapes;
+mod http;
 mod include;
 mod internal_redirect;
 mod listen;
@@ -28,10 +29,11 @@ mod upstream;
 mod value;
 mod variable;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ptr};
 
 pub use self::include::{Files, IncludedFile, matches};
 use self::{
+    http::Http,
     scope::Scope,
     server::Server,
     syntax::{Directive, named},
@@ -43,8 +45,7 @@ use crate::{
 
 /// The state of a translation.
 struct Nginx<'n> {
-    /// The directives in `http`.
-    http: &'n [Directive],
+    http: &'n Http<'n>,
     files: &'n Files<'n>,
     output: Output,
     /// The number of routes generated from `map` entries so far.
@@ -91,6 +92,7 @@ pub fn nginx(
         site::add_default_location(server, root.as_ref());
     }
 
+    let http = Http::new(&mut http);
     let mut nginx = Nginx {
         http: &http,
         files,
@@ -99,14 +101,14 @@ pub fn nginx(
         access_by_rules: HashMap::new(),
     };
     // Includes were expanded above, so each remaining one names a missing file.
-    for missing in named(&http, "include") {
+    for missing in named(http.settings, "include") {
         let text = format!(
             "the file `{}` is missing. To import everything: `nginx -T > all.conf`",
             missing.first()
         );
         nginx.output.report_change(&missing.position, text);
     }
-    include::report_missing(&http, &mut nginx.output);
+    include::report_missing(http.all, &mut nginx.output);
     for stream in &streams {
         for server in stream.all("server") {
             let text = "TCP needs a listener on each node, which must be no more public than \
@@ -116,31 +118,33 @@ pub fn nginx(
     }
 
     nginx.report_settings();
-    let servers = Server::read(&http, &mut nginx.output);
-    for (block, listeners) in named(&http, "server").zip(written) {
-        if let Some(server) = servers
-            .iter()
-            .find(|server| std::ptr::eq(server.node, block))
-        {
+    let servers = Server::read(http.all, &mut nginx.output);
+    let by_block: HashMap<_, _> = servers
+        .list
+        .iter()
+        .map(|server| (ptr::from_ref(server.node), server))
+        .collect();
+    for (block, listeners) in named(http.all, "server").zip(written) {
+        if let Some(server) = by_block.get(&ptr::from_ref(block)) {
             server.add_site(listeners, &mut nginx.output);
         }
     }
-    for server in &servers {
-        let rules = nginx.translate_server(server, &servers);
+    for server in &servers.list {
+        let rules = nginx.translate_server(server, &servers.related(server));
         let rules = order::settle(rules, &mut nginx.output);
         nginx.output.add_rules(rules, Source::Nginx);
     }
 
     nginx.report_tuning(&main);
     let mut leftovers = unsupported::leftovers(&main);
-    leftovers.extend(unsupported::leftovers(&http));
+    leftovers.extend(unsupported::leftovers(http.all));
     Ok(nginx.output.finish(&leftovers))
 }
 
 impl Nginx<'_> {
     /// Reports directives whose equivalents are node settings.
     fn report_settings(&mut self) {
-        let scope = Scope::new(self.http);
+        let scope = Scope::new(self.http.settings);
         let proxies = scope.all("set_real_ip_from");
         if let Some(first) = proxies.first() {
             let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`. \
@@ -148,10 +152,10 @@ impl Nginx<'_> {
             self.output.report_step(&first.position, text);
         }
 
-        let mut directives = self
-            .http
+        let http = self.http.all;
+        let mut directives = http
             .iter()
-            .chain(self.http.iter().flat_map(|server| &server.block));
+            .chain(http.iter().flat_map(|server| &server.block));
         for directive in directives.clone() {
             if matches!(directive.name.as_str(), "ssl_ciphers" | "ssl_ecdh_curve") {
                 let text = "`ssl_ciphers` and `ssl_ecdh_curve` are left out. The nodes accept all \

@@ -203,7 +203,7 @@ impl<'n> Nginx<'n> {
         rule: &Rule,
         scope: &Scope<'_>,
     ) -> Option<Value> {
-        let zone = find_zone(self.http, limit)?;
+        let zone = self.http.find_zone(limit)?;
         let key = zone.first();
         let by = translate_limit_key(key, scope)?;
         if let Some(difference) = describe_key_difference(key, scope) {
@@ -374,18 +374,6 @@ pub(super) fn find_address_rules<'n>(scope: &Scope<'n>) -> Option<&'n [Directive
     scope
         .blocks()
         .find(|block| block.iter().any(is_address_rule))
-}
-
-/// Returns the `limit_req_zone` or `limit_conn_zone` of a limit.
-fn find_zone<'n>(http: &'n [Directive], limit: &Directive) -> Option<&'n Directive> {
-    let wanted = limit.option("zone").unwrap_or(limit.first());
-    let kind = format!("{}_zone", limit.name);
-    http.iter().find(|directive| {
-        let name = directive
-            .option("zone")
-            .and_then(|zone| zone.split(':').next());
-        directive.name == kind && name == Some(wanted)
-    })
 }
 
 /// Translates the key of a zone to `by` of a policy.

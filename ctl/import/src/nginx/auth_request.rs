@@ -13,11 +13,11 @@ use model::check::PROTECTED_HEADERS;
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, condition, directives,
+    Http, Nginx, Scope, condition, directives,
     listen::listeners,
     proxy, reply,
     search::{self, Kind, Step},
-    syntax::{Directive, named},
+    syntax::Directive,
     upstream::parse_duration_ms,
     value,
 };
@@ -59,7 +59,7 @@ impl<'n> Subrequest<'n> {
     /// Finds the location of the subrequest. `scope` belongs to the protected location.
     fn find(
         request: &'n Directive,
-        http: &'n [Directive],
+        http: &Http<'n>,
         scope: &Scope<'n>,
     ) -> Result<Self, Obstacle<'n>> {
         let path = request.first();
@@ -73,9 +73,7 @@ impl<'n> Subrequest<'n> {
         let missing = || Obstacle::new(request, format!("the location `{path}` is missing"));
         let mut location_scope = scope.server();
         let server_block = location_scope.local_block();
-        let server = named(http, "server")
-            .find(|server| std::ptr::eq(server.block.as_slice(), server_block))
-            .ok_or_else(missing)?;
+        let server = http.find_server(server_block).ok_or_else(missing)?;
         let mut chain = search::find(server, path);
         for step in &chain {
             let location = step.location;

@@ -13,7 +13,7 @@ use regex_syntax::hir::Look;
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, directives, names, reply, rewrite,
+    Http, Nginx, Scope, directives, names, reply, rewrite,
     syntax::Directive,
     variable::{self, is_passive},
 };
@@ -234,7 +234,7 @@ impl<'n> Nginx<'n> {
 /// Returns the reason for closing the rule if an `if` depends on something that neither the route
 /// nor the old gateway behind it would see: the client's address, its TLS connection, or a header
 /// that is removed.
-fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> Option<String> {
+fn describe_hidden_input(block: &Directive, text: &str, http: &Http<'_>) -> Option<String> {
     let subject = text.split(' ').next()?;
     if variable::depends_on_address(text, http) {
         return Some(format!(

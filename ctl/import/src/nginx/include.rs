@@ -246,6 +246,11 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
 
 /// True if a path matches a glob pattern, in which `*` matches within one segment.
 pub fn matches(pattern: &str, path: &str) -> bool {
+    // Each pattern of a dump is compared with each file, so compile few regexes.
+    let literal_start = pattern.split('*').next().unwrap_or_default();
+    if !path.starts_with(literal_start) {
+        return false;
+    }
     let pattern = pattern
         .split('*')
         .map(regex::escape)

@@ -1,5 +1,7 @@
 //! `listen`: the addresses, ports and schemes of a server.
 
+use std::collections::HashMap;
+
 use super::syntax::Directive;
 use crate::listener::{self, Listener, Reach};
 
@@ -51,6 +53,27 @@ pub(super) fn is_marked_default(server: &Directive) -> bool {
         .any(|listen| listen.has("default_server") || listen.has("default"))
 }
 
+/// The servers to which nginx sends unknown hosts: a port's `default_server`, or else its first
+/// server.
+pub(super) struct DefaultServers<'n>(HashMap<u16, &'n Directive>);
+
+impl<'n> DefaultServers<'n> {
+    pub(super) fn new(servers: &[&'n Directive]) -> Self {
+        let mut by_port = HashMap::new();
+        let marked = servers.iter().filter(|server| is_marked_default(server));
+        for &server in marked.chain(servers) {
+            for listener in listeners(server) {
+                by_port.entry(listener.port).or_insert(server);
+            }
+        }
+        Self(by_port)
+    }
+
+    pub(super) fn get(&self, port: u16) -> Option<&'n Directive> {
+        self.0.get(&port).copied()
+    }
+}
+
 /// Removes each `listen` that is less public than another one of the server, so that its scheme and
 /// its `default_server` don't apply to all clients.
 pub(super) fn keep_most_public(server: &mut Directive) {
@@ -90,12 +113,8 @@ fn is_local(server: &Directive) -> bool {
 pub(super) fn split_internal<'n>(
     servers: &[&'n Directive],
 ) -> (Vec<&'n Directive>, Vec<&'n Directive>) {
-    let site_listeners: Vec<Listener> = servers
-        .iter()
-        .copied()
-        .filter(|server| is_site(server))
-        .flat_map(listeners)
-        .collect();
+    let sites = servers.iter().copied().filter(|server| is_site(server));
+    let site_listeners = listener::distinct(sites.flat_map(listeners));
     let is_all_local = servers.iter().copied().all(is_local);
     let is_internal = |server: &&Directive| {
         listener::is_internal(&listeners(server), &site_listeners)

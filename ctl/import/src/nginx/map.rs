@@ -89,12 +89,12 @@ fn split_key(key: &str) -> (&'static str, &str) {
     ("=", key)
 }
 
-/// True if a directive is a `map`, small enough to translate, whose variable occurs in `url`.
+/// True if a `map` is small enough to translate, and its variable occurs in `url`.
 fn is_map_for(directive: &Directive, url: &str, scope: &Scope<'_>) -> bool {
     let [_, variable] = &directive.arguments[..] else {
         return false;
     };
-    if directive.name != "map" || directive.block.len() > ENTRIES_MAX {
+    if directive.block.len() > ENTRIES_MAX || !url.contains(variable.trim_start_matches('$')) {
         return false;
     }
     // The URL uses the variable if giving it a value changes the URL.
@@ -112,9 +112,14 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) -> Option<(Vec<Choice<'n>>, Scope<'n>)> {
         let url = scope.expand_constants(scope.find_local("proxy_pass")?.first());
+        if !url.contains('$') {
+            return None;
+        }
         let http = self.http;
         let map = http
+            .maps
             .iter()
+            .copied()
             .find(|directive| is_map_for(directive, &url, scope))?;
         let [source, variable] = &map.arguments[..] else {
             return None;

@@ -3,19 +3,25 @@
 //! nginx chooses a server by address, port and host, but imported routes match only scheme and
 //! host. So servers on different ports compete for their hosts, and some must be left out.
 
+mod index;
+
 use model::HostPattern;
 use serde_json::json;
 
+use self::index::Servers;
 use super::{
-    Nginx, Scope,
+    Http, Nginx, Scope,
     condition::BranchRules,
-    listen::{forwards, has_port, is_marked_default, listeners, split_internal, tcp_listeners},
+    listen::{
+        DefaultServers, forwards, has_port, is_marked_default, listeners, split_internal,
+        tcp_listeners,
+    },
     location, names, reply,
     syntax::{Directive, named},
 };
 use crate::{
     Effect, host,
-    listener::{INTERNAL, Listener, how_to_keep_port},
+    listener::{self, INTERNAL, Listener, how_to_keep_port},
     output::Output,
     path::Path,
     report::Origin,
@@ -67,17 +73,6 @@ fn server_names(server: &Directive) -> impl Iterator<Item = &String> {
     server.all("server_name").flat_map(|names| &names.arguments)
 }
 
-/// Returns the server to which nginx sends unknown hosts: the port's `default_server`, or else its
-/// first server.
-fn default_server<'n>(servers: &[&'n Directive], port: u16) -> Option<&'n Directive> {
-    let mut on_port = servers
-        .iter()
-        .copied()
-        .filter(|server| has_port(server, port));
-    let marked = on_port.clone().find(|server| is_marked_default(server));
-    marked.or_else(|| on_port.next())
-}
-
 /// True if another server on the same port has an exact name or a leading wildcard for `host`.
 /// nginx prefers these to all other forms.
 fn is_shadowed(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
@@ -116,15 +111,14 @@ fn is_covered(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
 
 /// Makes a server refuse the hosts that only the wildcard for one of its regexes matches. nginx
 /// gives them to other servers, which may have further checks.
-fn refuse_added_hosts(server: &Directive, http: &[Directive], domains: &[String], base: &mut Rule) {
+fn refuse_added_hosts(server: &Directive, http: &Http<'_>, domains: &[String], base: &mut Rule) {
     let is_widened = |name: &String| {
         let hosts = names::hosts(name, domains).unwrap_or_default();
         name.starts_with('~') && hosts.iter().any(|host| host.starts_with('*'))
     };
-    let servers: Vec<&Directive> = named(http, "server").collect();
     let gets_unknown_hosts = listeners(server)
         .iter()
-        .filter_map(|listener| default_server(&servers, listener.port))
+        .filter_map(|listener| http.default_servers.get(listener.port))
         .all(|default| std::ptr::eq(default, server));
     if gets_unknown_hosts || !server_names(server).any(is_widened) {
         return;
@@ -253,40 +247,43 @@ fn describe_unsupported(names: &[String]) -> String {
 
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
-    pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
+    pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Servers<'n> {
         let blocks: Vec<&Directive> = named(http, "server").collect();
-        let config_listeners: Vec<Listener> = blocks.iter().copied().flat_map(listeners).collect();
+        let config_listeners = listener::distinct(blocks.iter().copied().flat_map(listeners));
         let (internal, public) = split_internal(&blocks);
         let domains = &output.options.domains;
+        let defaults = DefaultServers::new(&public);
         let mut candidates: Vec<Self> = public
             .iter()
-            .map(|node| Self::new(node, &public, domains))
+            .map(|node| Self::new(node, &public, &defaults, domains))
             .collect();
         candidates.sort_by_key(|server| Precedence::from_server(server.node));
 
         // Internal servers come last, so that they never take a host from a public one.
+        let defaults = DefaultServers::new(&internal);
         let closed = internal
             .iter()
-            .map(|node| Self::new(node, &internal, domains));
+            .map(|node| Self::new(node, &internal, &defaults, domains));
         candidates.extend(closed.map(|server| Self {
             is_internal: true,
             ..server
         }));
 
-        let mut servers: Vec<Self> = Vec::new();
+        let mut servers = Servers::default();
         for mut server in candidates {
-            match server.claim_hosts(&servers, output) {
+            let earlier = servers.related(&server);
+            match server.claim_hosts(&earlier, output) {
                 Ok(()) => servers.push(server),
                 Err(reason) => skip(server.node, &server.name(), &reason, output),
             }
         }
-        Self::report_listeners(&servers, &config_listeners, output);
+        Self::report_listeners(&servers.list, &config_listeners, output);
         servers
     }
 
     /// Removes the hosts that `earlier` servers have. Fails with the reason if the whole server
     /// must be left out.
-    fn claim_hosts(&mut self, earlier: &[Self], output: &mut Output) -> Result<(), String> {
+    fn claim_hosts(&mut self, earlier: &[&Self], output: &mut Output) -> Result<(), String> {
         // Closed routes must not take the requests of a public server.
         let lacks_own_host =
             self.hosts.is_empty() || earlier.iter().any(|server| server.serves(self));
@@ -310,6 +307,7 @@ impl<'n> Server<'n> {
 
         let same_scheme: Vec<&Self> = earlier
             .iter()
+            .copied()
             .filter(|server| self.shares_scheme(server))
             .collect();
         let is_taken = |host: &String| same_scheme.iter().any(|server| server.hosts.contains(host));
@@ -400,12 +398,17 @@ impl<'n> Server<'n> {
 
     /// Reads the hosts and schemes of a `server` block. `servers` are the blocks that it competes
     /// with, and `domains` replace a trailing `*` in its names.
-    fn new(node: &'n Directive, servers: &[&Directive], domains: &[String]) -> Self {
+    fn new(
+        node: &'n Directive,
+        servers: &[&Directive],
+        defaults: &DefaultServers<'_>,
+        domains: &[String],
+    ) -> Self {
         let server_listeners = listeners(node);
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
         let is_default = server_listeners
             .iter()
-            .filter_map(|listener| default_server(servers, listener.port))
+            .filter_map(|listener| defaults.get(listener.port))
             .any(|default| std::ptr::eq(default, node));
         let mut server = Self {
             node,
@@ -527,13 +530,14 @@ impl<'n> Server<'n> {
 }
 
 impl<'n> Nginx<'n> {
-    /// Returns the rules of a server in the order in which nginx tries them.
+    /// Returns the rules of a server in the order in which nginx tries them. `servers` are the
+    /// [related](Servers::related) ones.
     pub(super) fn translate_server(
         &mut self,
         server: &Server<'n>,
-        servers: &[Server<'n>],
+        servers: &[&Server<'n>],
     ) -> Vec<Rule> {
-        let scope = Scope::new(self.http).within(&server.node.block);
+        let scope = Scope::new(self.http.settings).within(&server.node.block);
         let name = server.name();
         let mut base = Rule::new(&name, &server.node.position);
         base.parents.push(server.origin());
@@ -541,12 +545,13 @@ impl<'n> Nginx<'n> {
         if !server.is_internal {
             let domains = &self.output.options.domains;
             refuse_added_hosts(server.node, self.http, domains, &mut base);
-            refuse_foreign_hosts(server.node, self.http, &mut base);
+            refuse_foreign_hosts(server.node, self.http.all, &mut base);
             self.refuse_escapes(&server.node.block, &mut base);
         }
 
         let others: Vec<&Server<'n>> = servers
             .iter()
+            .copied()
             .filter(|other| server.shares_host(other))
             .collect();
         let scheme = self.choose_scheme(server, &others, &mut base);
@@ -696,15 +701,14 @@ impl<'n> Nginx<'n> {
 
 /// True if a server refuses TLS 1.2. The default server of its port counts too, because nginx may
 /// choose the version before it knows the host.
-fn requires_tls13(server: &Directive, http: &[Directive]) -> bool {
-    let servers: Vec<&Directive> = named(http, "server").collect();
+fn requires_tls13(server: &Directive, http: &Http<'_>) -> bool {
     let server_listeners = listeners(server);
     let defaults = server_listeners
         .iter()
         .filter(|listener| listener.is_tls)
-        .filter_map(|listener| default_server(&servers, listener.port));
+        .filter_map(|listener| http.default_servers.get(listener.port));
     defaults.chain([server]).any(|block| {
-        let scope = Scope::new(http).within(&block.block);
+        let scope = Scope::new(http.settings).within(&block.block);
         let lists = scope.all("ssl_protocols");
         let allows = |version: &str| lists.iter().any(|list| list.has(version));
         let commands = scope.all("ssl_conf_command");

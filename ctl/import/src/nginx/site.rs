@@ -215,7 +215,10 @@ impl<'n> Nginx<'n> {
     /// Reports the types of a server or a location, which may keep browsers from showing a file.
     fn report_types(&mut self, rule: &Rule, scope: &Scope<'_>) {
         for name in ["types", "default_type"] {
-            if let Some(types) = scope.one(name).filter(|types| !self.http.contains(types)) {
+            if let Some(types) = scope
+                .one(name)
+                .filter(|types| !self.http.settings.contains(types))
+            {
                 let text = format!(
                     "`{name}` is left out: a site takes the type of a file from its extension. Set \
                      `content-type` in `response.headers` of the route"

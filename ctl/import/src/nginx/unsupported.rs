@@ -84,7 +84,7 @@ impl Nginx<'_> {
     /// Lists all tuning directives in one finding. `main` has the directives outside of `http`.
     pub(super) fn report_tuning(&mut self, main: &[Directive]) {
         let mut found = find_tuning(main);
-        found.extend(find_tuning(self.http));
+        found.extend(find_tuning(self.http.all));
         if let Some(first) = found.first() {
             let names = quote_all(found.iter().map(|directive| &directive.name));
             let text = format!("these directives tune nginx, and have no effect here: {names}");
@@ -165,7 +165,7 @@ impl Nginx<'_> {
         let name = directive.name.as_str();
         match directives::look_up(name) {
             // In `http`, a glob stands for further sites, and often matches nothing.
-            _ if name == include::MISSING && self.http.contains(directive) => None,
+            _ if name == include::MISSING && self.http.settings.contains(directive) => None,
             _ if name == include::MISSING || name == "include" => Some(format!(
                 "the file `{}` is missing. Import the output of `nginx -T`",
                 directive.first()
@@ -313,7 +313,7 @@ impl Nginx<'_> {
         let path = location.arguments.last().map_or("", String::as_str);
         let refers_to_location = |directive: &Directive| refers_to_path(directive, path);
         let server = scope.server().local_block();
-        let is_referenced = self.http.iter().any(refers_to_location)
+        let is_referenced = self.http.settings.iter().any(refers_to_location)
             || server
                 .iter()
                 .any(|directive| directive.contains(&refers_to_location));

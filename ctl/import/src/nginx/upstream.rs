@@ -100,9 +100,7 @@ impl Nginx<'_> {
         scope: &Scope<'_>,
     ) -> String {
         let mut upstream = address.upstream(scope.is_on("proxy_ssl_verify"));
-        let pool = self.http.iter().find(|directive| {
-            directive.name == "upstream" && directive.first().eq_ignore_ascii_case(&address.host)
-        });
+        let pool = self.http.find_upstream(&address.host);
         if let Some(pool) = pool {
             self.translate_pool(pool, &mut upstream, rule);
         }

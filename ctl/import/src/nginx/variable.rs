@@ -1,7 +1,7 @@
 //! Follows variables to their sources and to their uses.
 
 use super::{
-    Nginx, Scope, directives,
+    Http, Nginx, Scope, directives,
     syntax::{Directive, named},
     value,
 };
@@ -29,29 +29,39 @@ fn mentions(text: &str, variable: &str) -> bool {
 
 /// Returns the names of the variables in `text`, and of all variables that they derive from. The
 /// names are in lower case, without the `$`.
-pub(super) fn find_sources(text: &str, http: &[Directive]) -> Vec<String> {
+pub(super) fn find_sources(text: &str, http: &Http<'_>) -> Vec<String> {
     let mut names = Vec::new();
     add_names(text, &mut names);
+    let mut cache = http.variable_sources.borrow_mut();
     let mut next = 0;
     while let Some(name) = names.get(next).cloned() {
-        add_sources(&name, http, &mut names);
+        let sources = cache.entry(name).or_insert_with_key(|name| {
+            let mut sources = Vec::new();
+            add_sources(name, http.all, &mut sources);
+            sources
+        });
+        for source in sources.iter() {
+            if !names.contains(source) {
+                names.push(source.clone());
+            }
+        }
         next += 1;
     }
     names
 }
 
 /// True if a variable in `text` derives from the client's address.
-pub(super) fn depends_on_address(text: &str, http: &[Directive]) -> bool {
+pub(super) fn depends_on_address(text: &str, http: &Http<'_>) -> bool {
     let sources = find_sources(text, http);
     sources.iter().any(|name| is_from_address(name, http))
 }
 
 /// True if nginx or a module computes this variable from the client's address.
-fn is_from_address(name: &str, http: &[Directive]) -> bool {
+fn is_from_address(name: &str, http: &Http<'_>) -> bool {
     let variable = format!("${name}");
     directives::is_listed(ADDRESS_VARIABLES, name)
-        || named(http, "geo").any(|geo| geo.has(&variable))
-        || named(http, "geoip2").any(|database| database.has_child(&variable))
+        || named(http.settings, "geo").any(|geo| geo.has(&variable))
+        || named(http.settings, "geoip2").any(|database| database.has_child(&variable))
 }
 
 /// Adds the variables from which any directive in `block` computes the variable `name`.
@@ -142,26 +152,32 @@ fn collect_dependents<'n>(
     true
 }
 
-impl<'n> Nginx<'n> {
+/// True if the value of a variable reaches only response headers and logs.
+fn is_passive_variable<'n>(variable: &'n str, http: &'n [Directive]) -> bool {
+    // A work list, which grows while the loop follows the value through other variables.
+    let mut dependents = vec![variable];
+    let mut next = 0;
+    while let Some(&variable) = dependents.get(next) {
+        // Setting a built-in variable such as `$args` changes the request.
+        if value::translate(variable).is_some()
+            || !collect_dependents(http, variable, &mut dependents)
+        {
+            return false;
+        }
+        next += 1;
+    }
+    true
+}
+
+impl Nginx<'_> {
     /// True for a `set` whose value reaches only response headers and logs.
-    pub(super) fn is_passive_set(&self, set: &'n Directive) -> bool {
+    pub(super) fn is_passive_set(&self, set: &Directive) -> bool {
         if set.name != "set" {
             return false;
         }
-
-        // A work list, which grows while the loop follows the value through other variables.
-        let mut dependents = vec![set.first()];
-        let mut next = 0;
-        while let Some(&variable) = dependents.get(next) {
-            // Setting a built-in variable such as `$args` changes the request.
-            if value::translate(variable).is_some()
-                || !collect_dependents(self.http, variable, &mut dependents)
-            {
-                return false;
-            }
-            next += 1;
-        }
-        true
+        let mut cache = self.http.passive_variables.borrow_mut();
+        let entry = cache.entry(set.first().to_owned());
+        *entry.or_insert_with(|| is_passive_variable(set.first(), self.http.all))
     }
 
     /// Translates the value of a response header, or reports that the header is left out.

@@ -9,11 +9,11 @@ use super::{
 };
 use crate::{
     nginx::{
-        Nginx, Scope, access,
+        Http, Nginx, Scope, access,
         condition::condition_text,
         directives, rewrite,
         search::{self, Kind, Step},
-        syntax::{Directive, named},
+        syntax::Directive,
         variable,
     },
     rule::{Rewrite, Rule},
@@ -48,14 +48,13 @@ pub(super) struct Locations<'n> {
 impl<'n> Locations<'n> {
     /// Lists the locations of the server that has `location`, whose scope is `scope`.
     pub(super) fn new(
-        http: &'n [Directive],
+        http: &Http<'n>,
         location: &Directive,
         scope: &Scope<'n>,
     ) -> Result<Self, Obstacle> {
         let find = || {
             let block = scope.server().local_block();
-            let server = named(http, "server")
-                .find(|server| std::ptr::eq(server.block.as_slice(), block))?;
+            let server = http.find_server(block)?;
             let mut all = Vec::new();
             collect_chains(server, &[], &mut all);
             let own = all.iter().find(|chain| ends_in(chain, location))?.clone();
@@ -134,7 +133,7 @@ impl<'n> Locations<'n> {
     }
 
     /// Fails if an `if` or a `rewrite` may treat the path after an internal redirect differently.
-    fn check_scripts(&self, http: &[Directive], fallback: Option<&str>) -> Result<(), Obstacle> {
+    fn check_scripts(&self, http: &Http<'_>, fallback: Option<&str>) -> Result<(), Obstacle> {
         let server = self.server.block.iter();
         for directive in server.chain(self.scope.local_block()) {
             let depends_on_path = match directive.name.as_str() {
