@@ -13,6 +13,7 @@ mod change;
 mod consumer;
 mod consumer_plugin;
 mod deck;
+mod index;
 mod jwt;
 mod limit;
 mod plugin;
@@ -21,9 +22,13 @@ mod route;
 mod template;
 mod upstream;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use self::plugin::{Plugin, ScopeKey};
+use self::{
+    consumer::CredentialFacts,
+    index::Index,
+    plugin::{Plugins, ScopeKey},
+};
 use crate::{
     Error, Imported, Options,
     node::Node,
@@ -44,7 +49,9 @@ const HARMLESS_KEYS: &str = "_comment _ignore cache_key cert_digest created_at \
 /// The state of a translation.
 struct Kong<'k> {
     root: &'k Node,
-    plugins: Vec<Plugin<'k>>,
+    index: Index<'k>,
+    plugins: Plugins<'k>,
+    credential_facts: CredentialFacts,
     /// True if the file says that its passwords are hashed.
     has_password_digests: bool,
     output: Output,
@@ -83,7 +90,9 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
 
     let mut kong = Kong {
         root,
-        plugins: plugin::collect(root),
+        index: Index::new(root),
+        plugins: Plugins::new(root),
+        credential_facts: CredentialFacts::default(),
         has_password_digests: consumer::has_password_digests(root),
         output,
         upstreams: HashMap::new(),
@@ -131,19 +140,16 @@ impl Kong<'_> {
 
         // A route is nested in its service, or is at the top level and may refer to a service.
         let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
+        let mut with_service = HashSet::new();
         for service in services {
-            let referring = top_level_routes
-                .iter()
-                .filter(|route| is_named(service, reference(route, "service")));
+            let referring = self.index.referrers("routes", "service", service);
+            with_service.extend(referring.iter().copied().map(identity));
             for route in service.list("routes").iter().chain(referring) {
                 rules.extend(self.translate_route(route, Some(service)));
             }
         }
         for route in top_level_routes {
-            let has_service = services
-                .iter()
-                .any(|service| is_named(service, reference(route, "service")));
-            if !has_service {
+            if !with_service.contains(&identity(route)) {
                 rules.extend(self.translate_route(route, None));
             }
         }
@@ -201,7 +207,7 @@ impl Kong<'_> {
                 .report_unread(subject, object, &IGNORED, &dependents(object));
         }
 
-        for plugin in &self.plugins {
+        for plugin in &self.plugins.all {
             // If no option was looked up, the plugin has no translation and is reported as a whole.
             if let Some(config) = plugin.node.get("config")
                 && config.is_searched()

@@ -6,7 +6,7 @@
 use model::Kind;
 use serde_json::json;
 
-use super::{Kong, consumer_plugin::blocks_consumer, is_named, is_placeholder, reference};
+use super::{Kong, consumer_plugin::blocks_consumer, is_placeholder, reference};
 use crate::{Effect, SourcePosition, node::Node, rule::Rule, text::remove_repeats};
 
 /// The headers that Kong overwrites after authentication, and that nodes don't remove by default.
@@ -109,13 +109,10 @@ impl Kong<'_> {
     fn allows_anonymous(&self, anonymous: &[String]) -> Option<bool> {
         let mut is_allowed = !anonymous.is_empty();
         for name in anonymous {
-            let consumer = self
-                .root
-                .list("consumers")
-                .iter()
-                .find(|consumer| is_named(consumer, Some(name.as_str())))?;
+            let consumer = self.index.consumer(name)?;
             let consumer_plugins: Vec<_> = self
                 .plugins
+                .of_consumers
                 .iter()
                 .filter(|plugin| plugin.is_for(consumer))
                 .collect();

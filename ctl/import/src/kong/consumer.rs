@@ -1,12 +1,12 @@
 //! Consumers of Kong with their groups and credentials, and certificates.
 
-use std::sync::LazyLock;
+use std::{cell::OnceCell, sync::LazyLock};
 
 use model::Kind;
 use regex::Regex;
 use serde_json::json;
 
-use super::{Kong, identity, is_named, is_placeholder, reference};
+use super::{Kong, identity, is_placeholder};
 use crate::{Effect, field::put, node::Node, text};
 
 /// The lengths of password digests in an export: SHA-1 or SHA-256 in hexadecimal.
@@ -38,14 +38,18 @@ fn has_variable(object: &Node) -> bool {
     texts.any(is_placeholder)
 }
 
+/// A cache of the facts that need a look at all consumers.
+#[derive(Default)]
+pub(super) struct CredentialFacts {
+    passwords_and_keys: OnceCell<bool>,
+    jwt_secrets: OnceCell<bool>,
+    unknown_memberships: OnceCell<bool>,
+}
+
 impl<'k> Kong<'k> {
     /// Returns a consumer's credentials of one kind, whether nested or at the top level.
     pub(super) fn credentials(&self, consumer: &'k Node, kind: &str) -> Vec<&'k Node> {
-        let top_level = self
-            .root
-            .list(kind)
-            .iter()
-            .filter(|credential| is_named(consumer, reference(credential, "consumer")));
+        let top_level = self.index.referrers(kind, "consumer", consumer);
         consumer.list(kind).iter().chain(top_level).collect()
     }
 
@@ -54,23 +58,28 @@ impl<'k> Kong<'k> {
     pub(super) fn has_passwords_and_keys(&self) -> bool {
         let owners = || self.root.list("consumers").iter().chain([self.root]);
         let has = |kind| owners().any(|owner| !owner.list(kind).is_empty());
-        has("basicauth_credentials") && has("keyauth_credentials")
+        let cache = &self.credential_facts.passwords_and_keys;
+        *cache.get_or_init(|| has("basicauth_credentials") && has("keyauth_credentials"))
     }
 
     /// True if a consumer has a credential for the plugin `jwt`.
     pub(super) fn has_jwt_secrets(&self) -> bool {
-        let mut consumers = self.root.list("consumers").iter();
-        consumers.any(|consumer| !self.credentials(consumer, "jwt_secrets").is_empty())
+        *self.credential_facts.jwt_secrets.get_or_init(|| {
+            let mut consumers = self.root.list("consumers").iter();
+            consumers.any(|consumer| !self.credentials(consumer, "jwt_secrets").is_empty())
+        })
     }
 
     /// True if a variable hides which consumer is in which ACL group.
     pub(super) fn has_unknown_memberships(&self) -> bool {
-        let consumers = self.root.list("consumers");
-        let top_level = self.root.list("acls");
-        let nested = consumers.iter().flat_map(|consumer| consumer.list("acls"));
-        // An entry at the top level finds its consumer by name.
-        let lacks_name = !top_level.is_empty() && consumers.iter().any(has_variable);
-        lacks_name || nested.chain(top_level).any(has_variable)
+        *self.credential_facts.unknown_memberships.get_or_init(|| {
+            let consumers = self.root.list("consumers");
+            let top_level = self.root.list("acls");
+            let nested = consumers.iter().flat_map(|consumer| consumer.list("acls"));
+            // An entry at the top level finds its consumer by name.
+            let lacks_name = !top_level.is_empty() && consumers.iter().any(has_variable);
+            lacks_name || nested.chain(top_level).any(has_variable)
+        })
     }
 
     pub(super) fn import_consumers(&mut self) {

@@ -4,6 +4,8 @@
 //! routes. So these routes share a policy that limits nobody, and a group of the consumer overrides
 //! that policy. Any other plugin, except for telemetry, disables its consumer.
 
+use std::collections::BTreeMap;
+
 use model::Kind;
 use serde_json::{Value, json};
 
@@ -13,6 +15,13 @@ use super::{
     protection,
 };
 use crate::{Effect, field::put, node::Node, output::check_policy, rule::Rule};
+
+/// A rate limiting plugin for all consumers.
+struct SharedLimit<'k> {
+    plugin: Plugin<'k>,
+    /// The authenticated routes on which it runs, each with its service.
+    routes: Vec<(&'k Node, Option<&'k Node>)>,
+}
 
 /// True if a plugin of a consumer rejects that consumer's requests on all routes.
 pub(super) fn blocks_consumer(plugin: &Plugin<'_>) -> bool {
@@ -35,8 +44,8 @@ impl<'k> Kong<'k> {
         rule: &mut Rule,
     ) {
         self.authenticated_routes.push((route, service));
-        for plugin in self.plugins.clone() {
-            if !plugin.covers(route, service) || is_telemetry(plugin.name) {
+        for plugin in self.plugins.covering(route, service) {
+            if is_telemetry(plugin.name) {
                 continue;
             }
 
@@ -89,8 +98,7 @@ impl<'k> Kong<'k> {
 
     /// Returns the new name of the plugin's consumer, or `None` if the file has no such consumer.
     fn imported_consumer(&self, plugin: &Plugin<'k>) -> Option<String> {
-        let mut consumers = self.root.list("consumers").iter();
-        let consumer = consumers.find(|consumer| plugin.is_for(consumer))?;
+        let consumer = plugin.find_consumer(&self.index)?;
         self.consumers.get(&identity(consumer)).cloned()
     }
 
@@ -122,7 +130,8 @@ impl<'k> Kong<'k> {
 
     /// Applies the plugins of consumers. Call this after all routes are translated.
     pub(super) fn apply_consumer_plugins(&mut self) {
-        for plugin in self.plugins.clone() {
+        let limits = self.find_shared_limits();
+        for plugin in self.plugins.of_consumers.clone() {
             // The plugin of an unknown consumer has closed its routes.
             let Some(name) = self.imported_consumer(&plugin) else {
                 continue;
@@ -133,7 +142,7 @@ impl<'k> Kong<'k> {
                 continue;
             }
             if let Some(limit) = self.consumer_limit(&plugin) {
-                self.override_limits(&name, &plugin, &limit);
+                self.override_limits(&name, &plugin, &limit, &limits);
                 continue;
             }
 
@@ -154,7 +163,13 @@ impl<'k> Kong<'k> {
     }
 
     /// Gives a consumer a group that sets its own limit, and lifts the limits that this replaces.
-    fn override_limits(&mut self, consumer: &str, plugin: &Plugin<'k>, limit: &Value) {
+    fn override_limits(
+        &mut self,
+        consumer: &str,
+        plugin: &Plugin<'k>,
+        limit: &Value,
+        shared: &[SharedLimit<'k>],
+    ) {
         let mut policies = json!({});
         for &(route, service) in &self.authenticated_routes {
             if plugin.covers(route, service)
@@ -163,7 +178,7 @@ impl<'k> Kong<'k> {
                 policies[policy.as_str()] = limit.clone();
             }
         }
-        for policy in self.replaced_limits(plugin) {
+        for policy in self.replaced_limits(plugin, shared) {
             policies[policy.as_str()] = unlimited();
         }
 
@@ -185,23 +200,32 @@ impl<'k> Kong<'k> {
         });
     }
 
+    /// Returns the translated limits that run on authenticated routes.
+    fn find_shared_limits(&self) -> Vec<SharedLimit<'k>> {
+        let mut limits = BTreeMap::new();
+        for &(route, service) in &self.authenticated_routes {
+            for plugin in self.plugins.covering(route, service) {
+                let key = identity(plugin.node);
+                if plugin.applies_to(route, service) && self.limits.contains_key(&key) {
+                    let limit = limits.entry(key).or_insert_with(|| SharedLimit {
+                        plugin,
+                        routes: Vec::new(),
+                    });
+                    limit.routes.push((route, service));
+                }
+            }
+        }
+        limits.into_values().collect()
+    }
+
     /// Returns the policies `rate-limit` that a consumer's plugin replaces on all of their routes.
     /// A group can't override a policy on only some routes.
-    fn replaced_limits(&self, plugin: &Plugin<'k>) -> Vec<String> {
+    fn replaced_limits(&self, plugin: &Plugin<'k>, shared: &[SharedLimit<'k>]) -> Vec<String> {
         let mut replaced = Vec::new();
-        for other in &self.plugins {
-            let Some(policies) = self.limits.get(&identity(other.node)) else {
-                continue;
-            };
-            let is_replaced = self.authenticated_routes.iter().all(|&(route, service)| {
-                !other.applies_to(route, service) || plugin.replaces(other, route, service)
-            });
-            let has_consumers = self
-                .authenticated_routes
-                .iter()
-                .any(|&(route, service)| other.applies_to(route, service));
-            if has_consumers && is_replaced {
-                replaced.extend(policies.iter().cloned());
+        for limit in shared {
+            let mut routes = limit.routes.iter();
+            if routes.all(|&(route, service)| plugin.replaces(&limit.plugin, route, service)) {
+                replaced.extend(self.limits[&identity(limit.plugin.node)].iter().cloned());
             }
         }
         replaced.retain(|policy| self.output.has_policy(policy, "rate-limit"));

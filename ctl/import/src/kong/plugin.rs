@@ -1,12 +1,19 @@
 //! Chooses the plugins for a route, and translates them.
 
-use std::collections::BTreeMap;
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet, HashMap},
+};
 
 use model::Kind;
 use serde_json::json;
 
 use super::{
-    Kong, NAME_FIELDS, auth::AuthPlugins, identity, is_named, is_placeholder, protection, reference,
+    Kong, NAME_FIELDS,
+    auth::AuthPlugins,
+    identity,
+    index::{Index, names_of},
+    is_named, is_placeholder, protection, reference,
 };
 use crate::{Effect, node::Node, rule::Rule};
 
@@ -105,6 +112,14 @@ impl<'k> Plugin<'k> {
         self.consumer.is_some_and(|owner| owner.is(Some(consumer)))
     }
 
+    /// Returns the consumer for which the plugin runs, if the file has it.
+    pub(super) fn find_consumer(&self, index: &Index<'k>) -> Option<&'k Node> {
+        match self.consumer? {
+            Owner::Name(name) => index.consumer(name),
+            Owner::Node(consumer) => Some(consumer),
+        }
+    }
+
     /// The name of the consumer for which the plugin runs.
     pub(super) fn consumer(&self) -> Option<&'k str> {
         self.consumer?.name()
@@ -164,7 +179,7 @@ fn plugins_of(node: &Node) -> impl Iterator<Item = Plugin<'_>> {
 }
 
 /// Returns all enabled plugins.
-pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
+fn collect(root: &Node) -> Vec<Plugin<'_>> {
     let mut plugins: Vec<Plugin<'_>> = plugins_of(root).collect();
     let services = root.list("services").iter();
     for service in services.clone() {
@@ -197,10 +212,60 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
     plugins
 }
 
+/// The enabled plugins of a config.
+#[derive(Default)]
+pub(super) struct Plugins<'k> {
+    pub(super) all: Vec<Plugin<'k>>,
+    pub(super) of_consumers: Vec<Plugin<'k>>,
+    /// The indexes in `all` of the plugins without a route and a service.
+    global: Vec<usize>,
+    /// The indexes of the others, by the name of their route, or else of their service.
+    by_name: HashMap<&'k str, Vec<usize>>,
+    /// The same for nested plugins, by `identity`.
+    by_node: HashMap<usize, Vec<usize>>,
+    /// A cache of the plugins whose route or service is an unknown variable.
+    unresolved: OnceCell<Vec<Plugin<'k>>>,
+}
+
+impl<'k> Plugins<'k> {
+    pub(super) fn new(root: &'k Node) -> Self {
+        let mut plugins = Self::default();
+        for (index, plugin) in collect(root).into_iter().enumerate() {
+            let indexes = match plugin.route.or(plugin.service) {
+                Some(Owner::Name(name)) => plugins.by_name.entry(name).or_default(),
+                Some(Owner::Node(node)) => plugins.by_node.entry(identity(node)).or_default(),
+                None => &mut plugins.global,
+            };
+            indexes.push(index);
+            if plugin.consumer.is_some() {
+                plugins.of_consumers.push(plugin);
+            }
+            plugins.all.push(plugin);
+        }
+        plugins
+    }
+
+    /// Returns the plugins that run on this route, at least for some consumers, in their order.
+    pub(super) fn covering(&self, route: &Node, service: Option<&Node>) -> Vec<Plugin<'k>> {
+        let mut indexes: BTreeSet<usize> = self.global.iter().copied().collect();
+        for owner in service.into_iter().chain([route]) {
+            indexes.extend(self.by_node.get(&identity(owner)).into_iter().flatten());
+            for name in names_of(owner) {
+                indexes.extend(self.by_name.get(name).into_iter().flatten());
+            }
+        }
+        let plugins = indexes.into_iter().map(|index| self.all[index]);
+        plugins
+            .filter(|plugin| plugin.covers(route, service))
+            .collect()
+    }
+}
+
 impl<'k> Kong<'k> {
     /// True if the route has a plugin that may restrict its requests.
     pub(super) fn may_be_protected(&self, route: &Node, service: Option<&Node>) -> bool {
         self.plugins
+            .covering(route, service)
             .iter()
             .any(|plugin| plugin.applies_to(route, service) && !is_telemetry(plugin.name))
     }
@@ -213,7 +278,8 @@ impl<'k> Kong<'k> {
         rule: &mut Rule,
     ) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
-        for plugin in &self.plugins {
+        let covering = self.plugins.covering(route, service);
+        for plugin in &covering {
             if !plugin.applies_to(route, service) {
                 continue;
             }
@@ -241,7 +307,7 @@ impl<'k> Kong<'k> {
             };
             if plugin.lacks_protocol(route)
                 && !is_telemetry(plugin.name)
-                && self.plugins.iter().any(is_overridden)
+                && covering.iter().any(is_overridden)
             {
                 let text = format!(
                     "the plugin `{}` overrides another one, perhaps only for its `protocols`. Give \
@@ -287,12 +353,28 @@ impl<'k> Kong<'k> {
 
     /// Closes the rule if a variable names the route or service of a plugin, which may be this one.
     fn check_unresolved_scopes(&self, rule: &mut Rule) {
+        for plugin in self
+            .plugins
+            .unresolved
+            .get_or_init(|| self.find_unresolved())
+        {
+            let text = format!(
+                "the route or service of the plugin `{}` is a variable. Replace it before the \
+                 import",
+                plugin.name
+            );
+            rule.close(&plugin.node.position, text);
+        }
+    }
+
+    fn find_unresolved(&self) -> Vec<Plugin<'k>> {
         let services = self.root.list("services");
         let routes = services
             .iter()
             .flat_map(|service| service.list("routes"))
             .chain(self.root.list("routes"));
-        for plugin in &self.plugins {
+        let mut unresolved = Vec::new();
+        for plugin in &self.plugins.all {
             let lacks_route = plugin
                 .route
                 .is_some_and(|owner| owner.is_unresolved(routes.clone()));
@@ -300,14 +382,10 @@ impl<'k> Kong<'k> {
                 .service
                 .is_some_and(|owner| owner.is_unresolved(services.iter()));
             if (lacks_route || lacks_service) && !is_telemetry(plugin.name) {
-                let text = format!(
-                    "the route or service of the plugin `{}` is a variable. Replace it before the \
-                     import",
-                    plugin.name
-                );
-                rule.close(&plugin.node.position, text);
+                unresolved.push(*plugin);
             }
         }
+        unresolved
     }
 
     /// Keeps a closed route from forwarding to the old gateway if an `ip-restriction` has no policy
@@ -316,9 +394,8 @@ impl<'k> Kong<'k> {
         if rule.problems.is_empty() {
             return;
         }
-        for plugin in &self.plugins {
+        for plugin in self.plugins.covering(route, service) {
             if plugin.name == "ip-restriction"
-                && plugin.covers(route, service)
                 && (!plugin.applies_to(route, service) || plugin.node.get("_config").is_some())
             {
                 let text = "this `ip-restriction` has no policy `ip`, so the old gateway can't \

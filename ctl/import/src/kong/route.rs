@@ -319,6 +319,12 @@ impl<'k> Kong<'k> {
 /// Closes each rule that takes requests of a stricter one, because `hosts` have lost their ports.
 /// The rules must be in the order in which Kong tries them.
 pub(super) fn close_for_lost_ports(rules: &mut [(Priority, Rule)]) {
+    if rules
+        .iter()
+        .all(|(_, rule)| rule.hosts_with_port.is_empty())
+    {
+        return;
+    }
     for index in 0..rules.len() {
         let (priority, rule) = &rules[index];
         let loses_requests = |(later_priority, later): &&(Priority, Rule)| {

@@ -87,7 +87,7 @@ impl<'k> Kong<'k> {
     /// invalid, closes the rule and returns a placeholder.
     pub(super) fn ensure_upstream(&mut self, service: &Node, rule: &mut Rule) -> String {
         self.record_use(service, rule);
-        if let Some(pool) = address(service).and_then(|address| self.find_pool(&address.host)) {
+        if let Some(pool) = address(service).and_then(|address| self.index.pool(&address.host)) {
             self.record_use(pool, rule);
         }
         if address(service).is_some_and(|address| address::is_tls(&address.scheme)) {
@@ -106,7 +106,7 @@ impl<'k> Kong<'k> {
 
         let is_verified = address::is_tls(&address.scheme) && verifies_certificate(service);
         let mut upstream = address.upstream(is_verified);
-        if let Some(pool) = self.find_pool(&address.host) {
+        if let Some(pool) = self.index.pool(&address.host) {
             self.translate_pool(pool, &mut upstream);
         }
         if let Some(tls) = upstream.get_mut("tls") {
@@ -179,20 +179,10 @@ impl<'k> Kong<'k> {
             .collect()
     }
 
-    /// Returns the pool with this name. The name is a host name, so its case is ignored.
-    fn find_pool(&self, name: &str) -> Option<&'k Node> {
-        let mut upstreams = self.root.list("upstreams").iter();
-        upstreams.find(|upstream| {
-            upstream
-                .text("name")
-                .is_some_and(|candidate| candidate.eq_ignore_ascii_case(name))
-        })
-    }
-
     /// Returns the `Host` that Kong sends to a service.
     pub(super) fn host_of(&self, service: &Node) -> Option<String> {
         let address = address(service)?;
-        let Some(pool) = self.find_pool(&address.host) else {
+        let Some(pool) = self.index.pool(&address.host) else {
             return Some(address.authority());
         };
         let only_target = || match pool.list("targets") {
@@ -228,11 +218,7 @@ impl<'k> Kong<'k> {
 
     /// Returns the targets of a pool, whether nested or at the top level.
     fn targets(&self, pool: &Node) -> Vec<Value> {
-        let top_level = self
-            .root
-            .list("targets")
-            .iter()
-            .filter(|target| is_named(pool, reference(target, "upstream")));
+        let top_level = self.index.referrers("targets", "upstream", pool);
         let mut targets: Vec<Value> = pool
             .list("targets")
             .iter()
