@@ -330,6 +330,26 @@ fn teams_config(size: usize) -> Config {
     Config::default().with_ops(&ops)
 }
 
+/// Returns a config with only certificates, of which one has mTLS, and changes of other hosts.
+fn beside_mtls(size: usize) -> (Config, [Row; 3]) {
+    let mut with_mtls = certificate("devices.example");
+    with_mtls["client"] = json!({"ca": certificate("ca.example")["chain"]});
+    let mut ops = vec![put(Kind::Certificate, "devices", &with_mtls)];
+    for index in 0..size / 5 {
+        let host = format!("host-{index}.example");
+        ops.push(put(Kind::Certificate, &host, &certificate(&host)));
+    }
+
+    let store = |host: &str| put(Kind::Certificate, host, &certificate(host));
+    let route = json!({"hosts": ["host-1.example"], "respond": {"status": 200}});
+    let rows = [
+        Row::new("add a certificate", store("new.example")),
+        Row::new("renew a certificate", store("host-1.example")),
+        Row::new("add a route", put(Kind::Route, "new", &route)),
+    ];
+    (Config::default().with_ops(&ops), rows)
+}
+
 /// Does for a change what a node does for a write. Returns the allocations, or why it is refused.
 fn measure(installed: &CompiledConfig, before: &Config, ops: &[Op]) -> Result<usize, String> {
     let catalog = &installed.catalog;
@@ -398,6 +418,16 @@ fn measure_all(size: usize) -> Vec<Cost> {
                 allocations: measure(&compiled[index], &before, &row.ops),
             });
         }
+    }
+
+    let (before, rows) = beside_mtls(size);
+    let installed = empty.install(&before).unwrap();
+    for row in rows {
+        costs.push(Cost {
+            label: format!("beside mTLS, {}", row.name),
+            ratio_max: row.ratio_max,
+            allocations: measure(&installed, &before, &row.ops),
+        });
     }
     costs
 }
