@@ -30,7 +30,7 @@ impl<'n> Servers<'n> {
         self.list.push(server);
     }
 
-    /// Returns the servers that have or cover a host of `server`, or take all hosts, in their order.
+    /// Returns the servers that have or cover a host of `server`, or take all hosts, in order.
     pub(in crate::nginx) fn related(&self, server: &Server<'_>) -> Vec<&Server<'n>> {
         let mut indexes = BTreeSet::<usize>::new();
         indexes.extend(self.by_suffix.get("").into_iter().flatten());
