@@ -1,4 +1,4 @@
-"""Bans, address lists and blocks: how fast they work, and what they cost a served request.
+"""Bans, address lists and blocks: how fast they work, and how much memory a list needs.
 
 The clients are on loopback. The nodes take them for a trusted proxy, so `X-Forwarded-For` gives the address.
 """
@@ -9,12 +9,9 @@ import statistics
 import time
 
 from harness import sizes
-from harness.addresses import BEHIND_PROXY, coming_from, generate_client, generate_networks, write_list
-from harness.backends import start_origin
+from harness.addresses import BEHIND_PROXY, coming_from, generate_networks, write_list
 from harness.bans import BASIC, ban, encode_login, store_user, wait_until_limits_are_shared
-from harness.client import encode_request
-from harness.load import Comparison, Wrk, add_comparison_options
-from harness.nodes import ONE_WORKER, Node, find_leader, form_cluster, route, start_node, time_until_refused, upstream
+from harness.nodes import Node, find_leader, form_cluster, route, start_node, time_until_refused
 from harness.processes import check
 from harness.report import print_heading, print_row, show, summarize, time_ms
 from harness.sizes import add_size, size
@@ -26,9 +23,7 @@ IDLE_S = size(15, 0)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    add_comparison_options(parser)
     add_size(parser, "--networks", 500_000, 100, "networks in the list")
-    add_size(parser, "--inline", 3_000, 10, "networks in the policy without a list")
     add_size(parser, "--repeats", 5, 1, "replacements of the list, and blocks")
     add_size(parser, "--guessers", 100, 1, "guessers, one after the other")
 
@@ -102,39 +97,10 @@ def replacement(options: argparse.Namespace, nodes: list[Node]) -> None:
          summarize(times_ms))
 
 
-def stop_all(nodes: list[Node]) -> None:
-    """Stops the cluster, which the last parts don't need, and which would take CPU time from them."""
+def memory(options: argparse.Namespace, nodes: list[Node]) -> None:
+    # This part does not need the cluster, which would take CPU time from it.
     for node in nodes:
         node.stop()
-
-
-def cpu(options: argparse.Namespace, nodes: list[Node]) -> None:
-    stop_all(nodes)
-    origin = start_origin()
-    plain, protected = (start_node(*ONE_WORKER, *BEHIND_PROXY) for _ in range(2))
-    deny_list(protected, generate_networks(options.networks))
-    inline = {"type": "ip", "deny": generate_networks(options.inline)}
-
-    rows = {"a ban": ["ban"], f"a list of {options.networks:,} networks": ["list"],
-            "the ban and the list (bar: 1.1)": ["ban", "list"],
-            f"{options.inline:,} networks in an `ip` policy": ["inline"]}
-    for node in plain, protected:
-        lists = rows.values() if node is protected else [[]] * len(rows)
-        routes = {f"row-{number}": route(f"/row-{number}", upstream="origin", policies=policies)
-                  for number, policies in enumerate(lists)}
-        node.apply(upstreams={"origin": upstream(origin.port)}, policies={"ban": ban(LIMIT), "inline": inline},
-                   routes=routes)
-
-    addresses = [generate_client() for _ in range(size(100_000, 10))]
-    table = Comparison(options, "without", "with")
-    for number, name in enumerate(rows):
-        requests = [encode_request(f"/row-{number}", coming_from(address)) for address in addresses]
-        table.add(name, Wrk(plain, requests), Wrk(protected, requests))
-    print()
-
-
-def memory(options: argparse.Namespace, nodes: list[Node]) -> None:
-    stop_all(nodes)
     small, large = (start_node(*BEHIND_PROXY) for _ in range(2))
     deny_list(small, generate_networks(1))
     deny_list(large, generate_networks(options.networks))
@@ -155,4 +121,4 @@ def memory(options: argparse.Namespace, nodes: list[Node]) -> None:
     print_memory("idle after a restart (bar: + 20)", "VmRSS")
 
 
-PARTS = [guesser, block, replacement, cpu, memory]
+PARTS = [guesser, block, replacement, memory]

@@ -12,6 +12,7 @@ from playwright.sync_api import sync_playwright
 
 from harness import sizes
 from harness.client import encode_request
+from harness.console import PAGES
 from harness.load import Wrk
 from harness.nodes import many_routes, route, start_cluster, upstream
 from harness.processes import Process, check, enter, memory_mb
@@ -38,9 +39,7 @@ TYPE = """async ([field, results, text]) => {
   input.dispatchEvent(new Event("input"));
   return await shown - begun;
 }"""
-# The requests that an open overview page sends every 5 s.
-OVERVIEW = ["cluster", "history?limit=1", "history?limit=10", "traffic?since=1h&limit=10", "traffic/series?since=1h",
-            "problems", "consumers?traffic=1h&q=errors%3E0&sort=-errors&limit=5"]
+OVERVIEW = PAGES["overview"]
 
 
 def add_options(parser):

@@ -77,11 +77,10 @@ OTHER_POLICIES = {
     "rules": {"type": "authorize", "allow": [*({"scopes": [f"s{n}"]} for n in range(19)), {"methods": ["GET"]}]},
     "transcode": {"type": "transcode", "schema": "grpc"},
 }
-NGINX_HTTP = 'proxy_cache_path cache keys_zone=pages:1m; init_by_lua_block { cjson = require "cjson" }'
+NGINX_HTTP = 'init_by_lua_block { cjson = require "cjson" }'
 NGINX_SERVER = """
     default_type application/json;
     location / { proxy_pass http://origin; }
-    location /cache { proxy_pass http://origin; proxy_cache pages; proxy_cache_valid 200 1h; }
     location /steps2 { content_by_lua_block {
       local a, b = ngx.location.capture_multi({{"/s0"}, {"/s1"}})
       ngx.print(cjson.encode({s0 = cjson.decode(a.body), s1 = cjson.decode(b.body)}))
@@ -156,7 +155,6 @@ def features(options):
         table.add(f"{name}, with nginx", load(nginx, path), load(node, path))
 
     with_plain("no feature", "plain")
-    with_nginx("no feature", "plain")
     with_plain("compose, 2 steps", "steps2")
     with_nginx("compose, 2 steps", "steps2")
     with_plain("compose, 4 steps", "steps4")
@@ -174,7 +172,6 @@ def features(options):
     for name in LIMITS:
         with_plain(name, name)
     table.add("cache, hit, with a fixed response", load(base, "respond"), load(node, "cache"))
-    with_nginx("cache, hit", "cache")
     for name, path in [("waf", "waf")] + ([("waf with CRS", "crs")] if options.crs else []):
         with_plain(f"{name}, GET", path, [BROWSER], query=SEARCH)
         with_plain(f"{name}, POST", path, [BROWSER | AS_JSON], SMALL_ORDER)

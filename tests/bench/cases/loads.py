@@ -4,20 +4,30 @@
 peer is nginx, or HAProxy where nginx can't do the work. Of several builds of nginx, the one with
 the lowest cost counts. To profile one load, use `--only TEXT --rounds 1 --seconds 20`.
 
+`control_plane` times the admin API, gwctl and the console's requests at a usual size of the config,
+and at ten times that size. The time is that of the node and of gwctl together.
+
 The declarations of the loads are in tests/bench/loads.
 """
 import argparse
+import itertools
 import os
+import resource
 import shutil
 import statistics
 from pathlib import Path
 
 from harness.load import add_comparison_options, run_rounds
-from harness.nodes import create_certificate
+from harness.nodes import Node, create_certificate, start_node
 from harness.processes import scope
-from loads import servers, traffic
+from harness.sizes import size
+from loads import operations, servers, traffic
 from loads.clients import Proxy
 from loads.table import Row, print_worst_first, report_progress
+
+# Each call of an operation gets another number.
+NUMBERS = itertools.count()
+CALLS_PER_ROUND = size(3, 1)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -72,4 +82,56 @@ def data_plane(options: argparse.Namespace) -> None:
     print(f"Peers: {', '.join(sorted(versions))}. The node ran {'with' if options.io_uring else 'without'} io_uring.")
 
 
-PARTS = [data_plane]
+def read_cpu_ms(node: Node) -> float:
+    """Returns the CPU time of the node, and of the programs that have ended, such as gwctl."""
+    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return node.cpu_us() / 1000 + (ended.ru_utime + ended.ru_stime) * 1000
+
+
+def time_round_ms(operation: operations.Operation, node: Node) -> float:
+    costs = []
+    for number in itertools.islice(NUMBERS, CALLS_PER_ROUND):
+        if operation.before:
+            operation.before(node, number)
+        before_ms = read_cpu_ms(node)
+        operation.action(node, number)
+        costs.append(read_cpu_ms(node) - before_ms)
+    return statistics.mean(costs)
+
+
+def compare_sizes(options: argparse.Namespace, config: operations.Config) -> list[Row]:
+    """Returns a row for the creation of the config, divided by its size, and one for each operation."""
+    whole = f"API: create all {config.objects}, for each"
+    selected = [each for each in config.operations if options.only in f"{each.name} {config.objects}"]
+    if not selected and options.only not in whole:
+        return []
+
+    # A smoke run compares one node with itself.
+    counts, nodes, creation_ms = size((config.count, 10 * config.count), (10,)), [], []
+    for count in counts:
+        node = start_node()
+        before_ms = read_cpu_ms(node)
+        config.create(node, count)
+        creation_ms.append((read_cpu_ms(node) - before_ms) / count)
+        nodes.append(node)
+    remark = f"{counts[-1]:,} and {counts[0]:,} {config.objects}"
+    rows = [report_progress(Row(whole, creation_ms[-1:], creation_ms[:1], remark))]
+
+    for operation in selected:
+        # The first round is a warm-up.
+        rounds = [[time_round_ms(operation, node) for node in nodes] for _ in range(size(1, 0) + options.rounds)]
+        costs = list(zip(*rounds[-options.rounds:], strict=True))
+        rows.append(report_progress(Row(operation.name, costs[-1], costs[0], remark)))
+    return rows
+
+
+def control_plane(options: argparse.Namespace) -> None:
+    rows = []
+    for config in operations.CONFIGS:
+        with scope():
+            rows += compare_sizes(options, config)
+    if rows:
+        print_worst_first(rows, "CPU for an operation", "large config, ms", "small config, ms", "configs")
+
+
+PARTS = [data_plane, control_plane]

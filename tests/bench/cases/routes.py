@@ -4,14 +4,13 @@ A change counts with all its work: the gate, replicating, storing, compiling and
 """
 import argparse
 import itertools
-import statistics
 import time
 
 from harness.backends import start_origin, start_proxy
 from harness.load import Comparison, Wrk, add_comparison_options, encode_request, requests_for_many_routes
-from harness.nodes import WAIT, Node, many_routes, route, start_node, upstream
+from harness.nodes import Node, many_routes, route, start_node, upstream
 from harness.processes import repeating, scope
-from harness.report import print_heading, print_row, show
+from harness.report import show
 from harness.sizes import add_size, size
 
 
@@ -75,23 +74,6 @@ def start_protected(origin: Node, routes: dict[str, dict]) -> Node:
     return node
 
 
-def cpu_ms_of_writes(node: Node, name: str, spec: dict) -> list[float]:
-    """Deletes a route and adds it again. Returns the median CPU time of each of the two writes."""
-    def measure(method: str, body: dict | None) -> float:
-        start = node.cpu_us()
-        node.call(method, f"/v1/routes/{name}?{WAIT}", body)
-        return (node.cpu_us() - start) / 1000
-
-    rounds = [(measure("DELETE", None), measure("PUT", spec)) for _ in range(size(21, 1))]
-    return [statistics.median(times) for times in zip(*rounds, strict=True)]
-
-
-def show_writes(nodes: dict[str, Node], name: str, spec: dict) -> None:
-    print_heading("CPU time", "`route delete`", "`route add`")
-    for label, node in nodes.items():
-        print_row(label, *(f"{time_ms:.1f} ms" for time_ms in cpu_ms_of_writes(node, name, spec)))
-
-
 def regexes(options: argparse.Namespace, origin: Node) -> None:
     """One host has a regex for each operation of an API."""
     def operations(count: int) -> dict[str, dict]:
@@ -105,15 +87,5 @@ def regexes(options: argparse.Namespace, origin: Node) -> None:
     for count, load in zip(counts[1:], more, strict=True):
         table.add(f"{count:,} regexes", few, load)
 
-    spec = operations(2)["r1"] | {"policies": ["local"]}
-    show_writes({f"{count:,} regexes": node for count, node in nodes.items()}, "r1", spec)
 
-
-def gate(_options: argparse.Namespace, origin: Node) -> None:
-    """Writes of one protected route among many."""
-    counts = size((100, 10_000, 100_000), (20,))
-    nodes = {f"{count:,} routes": start_protected(origin, many_routes(count)) for count in counts}
-    show_writes(nodes, "r1", many_routes(2)["r1"] | {"policies": ["local"]})
-
-
-PARTS = [many, changes, regexes, gate]
+PARTS = [many, changes, regexes]

@@ -92,12 +92,13 @@ class Wrk(Load):
         super().start(seconds)
         # wrk knows only whole seconds.
         if seconds % 1 and not sizes.is_smoke:
-            threading.Timer(seconds, self._interrupt, [self.process]).start()
+            threading.Thread(target=self._interrupt_after, args=(self.process, seconds), daemon=True).start()
         return self
 
     @staticmethod
-    def _interrupt(process):
+    def _interrupt_after(process, seconds):
         until(lambda: process.popen.poll() is not None or handles_sigint(read_status(process.pid)))
+        time.sleep(seconds)
         process.popen.send_signal(signal.SIGINT)
 
     def parse(self, output):

@@ -1,1 +1,1 @@
-"""The parts of the benchmark `loads`. To add a load, add its declaration to `traffic.py` or `changes.py`."""
+"""The parts of the benchmark `loads`. To add a load, add its declaration to `traffic.py` or `operations.py`."""

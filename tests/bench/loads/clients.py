@@ -1,5 +1,6 @@
 """The clients of the data plane. Each checks a proxy's response, and returns the load for that proxy."""
 import gzip
+import math
 import subprocess
 import sys
 from dataclasses import dataclass, field
@@ -15,6 +16,9 @@ CHUNK_BYTES = 16 << 10
 CHUNKED = {"transfer-encoding": "chunked"}
 # Long enough for the TLS handshakes of a load.
 WARM_UP_MS = 150
+HUGE = size(16 << 20, 1 << 20)
+# About the rate of a proxy that shares two cores with its peer, their clients and the origin.
+HUGE_BODIES_PER_S = 20
 
 
 class Ports(NamedTuple):
@@ -49,6 +53,14 @@ class Request(NamedTuple):
         return headers + ([body_option, f"{file_prefix}{temporary_file('body', self.body)}"] if self.body else [])
 
 
+class HugeBodies(H2load):
+    """Sends a fixed number of requests. At the end of a time, a large part of the work would be unfinished."""
+
+    def command(self, seconds: float) -> list[str]:
+        count = self.connections * size(math.ceil(seconds * HUGE_BODIES_PER_S / self.connections), 1)
+        return [*super().command(None), f"-n{count}"]
+
+
 @dataclass(frozen=True)
 class Http:
     """Sends `requests` in a random order, and expects this status, length and header.
@@ -72,12 +84,16 @@ class Http:
 
         request = self.requests[0]
         url = url.replace("localhost", "127.0.0.1")
+        is_huge = HUGE in (self.length, len(request.body))
         keeps_tls = self.listener == "tls" and request.headers.get("connection") != "close"
-        if not self.streams and not keeps_tls:
+        if not (self.streams or keeps_tls or is_huge):
             return Wrk(proxy.process, [each.encode() for each in self.requests], url, self.connections)
         protocol = f"-m{self.streams}" if self.streams else "--h1"
-        return H2load(proxy.process, protocol, "--tls13-ciphers=TLS_AES_128_GCM_SHA256", *request.options("-d"),
-                      url=url + request.path, connections=self.connections, warm_up_ms=WARM_UP_MS)
+        options = protocol, "--tls13-ciphers=TLS_AES_128_GCM_SHA256", *request.options("-d")
+        url += request.path
+        if is_huge:
+            return HugeBodies(proxy.process, *options, url=url, connections=self.connections)
+        return H2load(proxy.process, *options, url=url, connections=self.connections, warm_up_ms=WARM_UP_MS)
 
     def _check_response(self, name: str, url: str) -> bool:
         request, path = self.requests[0], temporary_path("response")

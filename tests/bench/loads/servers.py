@@ -12,11 +12,9 @@ from harness.backends import NGINX_FILES, run_nginx
 from harness.nodes import ONE_WORKER, Node, start_node, upstream
 from harness.processes import Process, free_port, run, temporary_file, temporary_path
 from harness.sites import start_file_server, write_folder
-from harness.sizes import size
 
-from .clients import Http, Messages, Ports, Proxy
+from .clients import HUGE, Http, Messages, Ports, Proxy
 
-HUGE = size(16 << 20, 1 << 20)
 GRPC_MESSAGE = b"\0" + (100).to_bytes(4) + b"x" * 100
 KEEPALIVE = "keepalive_requests 1000000000;"
 SENDFILE = "sendfile on; tcp_nopush on; open_file_cache max=1000;"
@@ -99,8 +97,8 @@ def allocate_ports() -> Ports:
 
 def start_gateway(node_options: tuple[str, ...], has_io_uring: bool, certificate: tuple[Path, Path]) -> Proxy:
     ports, (chain, key) = allocate_ports(), certificate
-    node = start_node(*ONE_WORKER, "--io-uring", "on" if has_io_uring else "off", "--tls-tickets", "off",
-                      "--http2-plain", "on",
+    node = start_node(*ONE_WORKER, "--io-uring", "on" if has_io_uring else "off",
+                      "--tls-tickets", "off", "--http2-plain", "on",
                       "--proxy-tls", f"127.0.0.1:{ports.tls}", "--tcp", f"bench=127.0.0.1:{ports.tcp}",
                       *(temporary_path("file") if word == NEW_FILE else word for word in node_options),
                       port=ports.plain)
@@ -156,9 +154,9 @@ def start_nginx(program: Path, traffic: Traffic, origin: Origin, certificate: tu
           proxy_http_version 1.1; proxy_buffer_size 64k; proxy_buffers 8 64k; proxy_max_temp_file_size 0;
           proxy_request_buffering off; client_max_body_size 0; client_body_buffer_size 256k;
           large_client_header_buffers 4 32k; server_names_hash_max_size 16384; map_hash_bucket_size 128;
-          ssl_certificate {chain}; ssl_certificate_key {key}; ssl_protocols TLSv1.3; ssl_session_tickets off;
           server {{ listen 127.0.0.1:{ports.plain} backlog=4096 {protocol};
             listen 127.0.0.1:{ports.tls} ssl {protocol};
+            ssl_certificate {chain}; ssl_certificate_key {key}; ssl_protocols TLSv1.3; ssl_session_tickets off;
             {traffic.server} location / {{ {traffic.location} }} }}
           {traffic.http.replace("PORT", str(ports.plain))}
         }}""", program)

@@ -31,5 +31,5 @@ def print_worst_first(rows: list[Row], title: str, costs: str, base_costs: str, 
     print_heading(title, "ratio", "quartiles", costs, base_costs, remark)
     for row in sorted(rows, key=Row.ratio, reverse=True):
         quartiles = f"{percentile(row.ratios(), 25):.2f} to {percentile(row.ratios(), 75):.2f}"
-        medians = (f"{statistics.median(values):,.1f}" for values in (row.costs, row.base_costs))
+        medians = (f"{statistics.median(values):,.2f}" for values in (row.costs, row.base_costs))
         print_row(row.name, f"{row.ratio():.2f}", quartiles, *medians, row.remark)

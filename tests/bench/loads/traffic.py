@@ -10,8 +10,8 @@ from harness.nodes import WAIT, Node, many_routes
 from harness.sites import read_scripts, write_folder
 from harness.sizes import size
 
-from .clients import CHUNKED, Http, Messages, Request
-from .servers import FORWARDED, GRPC_MESSAGE, HUGE, NEW_FILE, PASS, PROXY_HEADERS, Traffic
+from .clients import CHUNKED, HUGE, Http, Messages, Request
+from .servers import FORWARDED, GRPC_MESSAGE, NEW_FILE, PASS, PROXY_HEADERS, Traffic
 
 CLOSE = {"connection": "close"}
 GZIP = {"accept-encoding": "gzip"}
