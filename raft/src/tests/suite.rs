@@ -22,7 +22,7 @@ impl StoreBuilder<Types, Log, StateMachine, tempfile::TempDir> for Builder {
 /// The suite sleeps for a second after many of its steps, so the clock is simulated.
 #[tokio::test(start_paused = true)]
 async fn openraft_storage_suite() {
-    openraft::testing::log::Suite::test_all(Builder)
+    Box::pin(openraft::testing::log::Suite::test_all(Builder))
         .await
         .unwrap();
 }

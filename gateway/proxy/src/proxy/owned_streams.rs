@@ -20,7 +20,7 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use gateway_core::{
     client::client_address::ClientAddress,
-    message::body::{BodyError, BodyStream, FramePoll, ResponseBody},
+    message::body::{BodyError, BodyStream, FramePoll, ResponseBody, SpliceBody},
     support::socket::pipe::Pipe,
     tls::ClientChain,
 };
