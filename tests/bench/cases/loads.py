@@ -107,7 +107,7 @@ def compare_sizes(options: argparse.Namespace, config: operations.Config) -> lis
         return []
 
     # A smoke run compares one node with itself.
-    counts, nodes, creation_ms = size((config.count, 10 * config.count), (10,)), [], []
+    counts, nodes, creation_ms = size((config.count, 10 * config.count), (5,)), [], []
     for count in counts:
         node = start_node()
         before_ms = read_cpu_ms(node)

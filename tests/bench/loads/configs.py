@@ -6,7 +6,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from harness.nodes import Node, many_routes, upstream
+from harness.nodes import WAIT, Node, many_routes, upstream
 
 ORIGIN = {"origin": upstream(9)}
 KEYS = {"type": "api-key", "allow": "all"}
@@ -33,9 +33,10 @@ def regex_route(number: int) -> dict:
     return path_route("regex", f"/repos/(?<owner>[^/]+)/(?<repo>[^/]+)/res{number}", "keys")
 
 
-def team_routes(team: str, version: int) -> dict[str, dict]:
-    return {f"{team}.r{n}": {"hosts": [f"{team}.test"], "match": [{"path": {"prefix": f"/p{n}"}}],
-                             "respond": {"status": 200, "body": str(version)}} for n in range(10)}
+def apply_team_routes(node: Node, team: str, version: int) -> None:
+    routes = {f"{team}.r{n}": {"hosts": [f"{team}.test"], "match": [{"path": {"prefix": f"/p{n}"}}],
+                               "respond": {"status": 200, "body": str(version)}} for n in range(10)}
+    node.apply(f"{WAIT}&team={team}", routes=routes)
 
 
 @cache
@@ -90,7 +91,7 @@ def regexes(node: Node, count: int) -> None:
 def teams(node: Node, count: int) -> None:
     node.apply(teams={f"t{n}": {"owns": [f"t{n}.test"]} for n in range(count)})
     for n in range(count):
-        node.apply(routes=team_routes(f"t{n}", -1))
+        apply_team_routes(node, f"t{n}", -1)
 
 
 def certificates(node: Node, count: int) -> None:

@@ -146,7 +146,7 @@ CONFIGS = [
     Config("templates", 200, configs.templates, [DOCTOR]),
     Config("regexes", 200, configs.regexes, route_changes(configs.regex_route(1))),
     Config("teams", 49, configs.teams, [
-        Operation("API: apply ten routes of a team", lambda node, n: node.apply(routes=configs.team_routes("t0", n))),
+        Operation("API: apply ten routes of a team", lambda node, n: configs.apply_team_routes(node, "t0", n)),
     ]),
     Config("certificates", 150, configs.certificates, [
         Operation("API: add a certificate", put("certificates/n{}", lambda n: certificate(f"n{n}"))),

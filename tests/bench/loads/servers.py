@@ -115,6 +115,9 @@ def configure_gateway(gateway: Proxy, traffic: Traffic, origin: Origin) -> None:
                  "messages": upstream(gateway.ports.messages) | (http2 if is_grpc_stream else {})}
     routes = {"all": traffic.route | {"policies": list(traffic.policies)}}
     document = {"version": 1, "upstreams": upstreams, "policies": traffic.policies, "routes": routes}
+    # A consumer with a key can't be pruned.
+    for key in node.call("GET", "/v1/keys?limit=1000")["items"]:
+        node.call("DELETE", f"/v1/keys/{key['name']}")
     if traffic.store:
         traffic.store(node)
     node.replace_config(json.dumps(document | traffic.sections))

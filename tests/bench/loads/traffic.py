@@ -131,8 +131,7 @@ def api_keys() -> Iterator[Traffic]:
     def store_keys(node: Node) -> None:
         node.apply(consumers=consumers)
         for consumer, key in keys.items():
-            if not node.call("GET", f"/v1/keys?q=consumer={consumer}")["items"]:
-                node.call("POST", f"/v1/keys?{WAIT}", {"consumer": consumer, "import": key})
+            node.call("POST", f"/v1/keys?{WAIT}", {"consumer": consumer, "import": key})
 
     known = Traffic(
         "API keys", Http([Request(headers={"x-api-key": key}) for key in keys.values()]),
