@@ -148,8 +148,11 @@ class H2load(Load):
     def command(self, seconds):
         """Without `seconds`, the options must have `-n`."""
         end = [size(f"-D{round(seconds * 1000)}ms", f"-n{SMOKE_REQUESTS}")] if seconds else []
-        warm_up = [f"--warm-up-time={self.warm_up_ms}ms"] if self.warm_up_ms else []
-        return ["h2load", f"-c{self.connections}", *end, *warm_up, *self.options, self.url]
+        command = ["h2load", f"-c{self.connections}", *end, *self.options, self.url]
+        if not self.warm_up_ms:
+            return command
+        # If the handshakes outlast the warm-up, h2load counts no requests, and may not end.
+        return ["timeout", seconds + 10, *command, f"--warm-up-time={self.warm_up_ms}ms"]
 
     def settle(self):
         if not self.warm_up_ms:

@@ -15,7 +15,7 @@ from harness.sizes import size
 CHUNK_BYTES = 16 << 10
 CHUNKED = {"transfer-encoding": "chunked"}
 # Long enough for the TLS handshakes of a load.
-WARM_UP_MS = 150
+WARM_UP_MS = 250
 HUGE = size(16 << 20, 1 << 20)
 # About the rate of a proxy that shares two cores with its peer, their clients and the origin.
 HUGE_BODIES_PER_S = 20

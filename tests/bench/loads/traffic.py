@@ -25,7 +25,7 @@ def send(path: str = "/1k", headers: dict[str, str] | None = None, body: bytes =
 
 def protocols() -> Iterator[Traffic]:
     yield Traffic("HTTP/1.1")
-    yield Traffic("HTTP/1.1, TLS", Http(listener="tls"))
+    yield Traffic("HTTP/1.1, TLS", Http(listener="tls", connections=16))
     yield Traffic("HTTP/2", Http(streams=10, connections=8))
     yield Traffic("HTTP/2, TLS", Http(listener="tls", streams=10, connections=8))
     yield Traffic("a new connection for each request", send(headers=CLOSE))
@@ -186,7 +186,7 @@ def stored_bodies() -> Iterator[Traffic]:
     folder, nginx_folder = write_folder(files), write_folder(files | {"large.js.gz": gzip.compress(files["large.js"])})
     for name, client in {
         "4 KiB": send("/small.js", length=4 << 10),
-        "4 KiB, TLS": send("/small.js", length=4 << 10, listener="tls"),
+        "4 KiB, TLS": send("/small.js", length=4 << 10, listener="tls", connections=16),
         "300 KiB": send("/large.js", length=300 << 10, connections=8),
         "300 KiB as gzip, TLS": send("/large.js", GZIP, length=300 << 10, header="content-encoding: gzip",
                                      listener="tls", connections=8),
