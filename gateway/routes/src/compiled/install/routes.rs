@@ -1,6 +1,9 @@
 //! Installs the HTTP routes and TCP routes of a new config.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use gateway_core::support::violations::Violations;
 use http::StatusCode;
@@ -85,7 +88,18 @@ impl CompiledConfig {
         violations: &mut Violations,
     ) {
         required::check(&PolicyKinds::new(&self.catalog, config), violations);
-        for (name, entry) in config.routes_with_policies(&policies.iter().collect()) {
+        let users = config.routes_using(Kind::Policy, &policies.iter().collect());
+        let mut routes = BTreeMap::from_iter(users);
+
+        // Unlike `Config::routes_with_policies`, a compiled route also has the requirements for the
+        // host prefixes of other teams.
+        let objects = policies.iter().map(|name| (Kind::Policy, name));
+        let requirements = config.users_of_any(Kind::Requirement, objects);
+        for (_, requirement) in config.requirements.select(requirements) {
+            let all = config.routes.iter();
+            routes.extend(all.filter(|(_, entry)| requirement.spec.concerns(&entry.spec)));
+        }
+        for (name, entry) in routes {
             self.put_route(name, entry, config);
         }
     }

@@ -327,3 +327,40 @@ fn the_version_of_protections_ignores_callers() {
         compiled = next;
     }
 }
+
+#[test]
+fn a_new_stage_reorders_a_policy_that_is_required_for_the_prefix_of_another_team() {
+    let limit = |by: &str| {
+        format!(r#"{{"type":"rate-limit","by":"{by}","limit":{{"requests":9,"per":"1s"}}}}"#)
+    };
+    let mut config = Config::default();
+    for (kind, object, doc) in [
+        (Kind::Team, "shop", r#"{"owns":["a.example"]}"#),
+        (Kind::Team, "pay", r#"{"owns":["a.example/pay"]}"#),
+        (Kind::Policy, "keys", r#"{"type":"api-key"}"#),
+        (
+            Kind::Requirement,
+            "payments",
+            r#"{"for":["a.example/pay"],"policies":["limit"]}"#,
+        ),
+        // This route gets `/PAY`, which needs the limit.
+        (
+            Kind::Route,
+            "shop.all",
+            r#"{"hosts":["a.example"],"policies":["keys"],"respond":{"status":200}}"#,
+        ),
+    ] {
+        put(&mut config, kind, object, doc);
+    }
+
+    let mut compiled = CompiledConfig::empty();
+    for (by, expected) in [
+        ("address", ["limit", "keys"]),
+        ("consumer", ["keys", "limit"]),
+    ] {
+        put(&mut config, Kind::Policy, "limit", &limit(by));
+        compiled = compiled.install(&config).unwrap();
+        let policies = compiled.routes[&name("shop.all")].policies.iter();
+        assert_eq!(Vec::from_iter(policies.map(Name::as_str)), expected);
+    }
+}
