@@ -67,10 +67,11 @@ fn an_incomplete_search_needs_a_confirmation_only_on_its_host_and_hides_no_other
     // The plan and `doctor` name the gap, and say that the search is incomplete.
     let installed = CompiledConfig::new(policies_standard::standard());
     let after = before.with_ops(&ops);
+    let ops = [complex, ops].concat();
     let planned = gateway_check::effects(
         &installed,
         &model::Visibility::ALL,
-        &before,
+        &empty,
         &after,
         &ops,
         &[],
