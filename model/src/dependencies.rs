@@ -67,7 +67,7 @@ impl<'c> Dependencies<'c> {
             }
 
             let mut dependencies = Dependencies::new(config, catalog);
-            for name in find_candidates(config, kind, &changed) {
+            for name in find_candidates(config, kind, &changed, catalog) {
                 let used = dependencies.used_by(kind, &name);
                 if used.iter().any(|object| changed.contains(object)) {
                     affected.insert(name);
@@ -111,7 +111,12 @@ impl<'c> Dependencies<'c> {
 }
 
 /// Returns the objects of a kind that may use a changed object, by following references backwards.
-fn find_candidates(config: &Config, wanted: Kind, changed: &BTreeSet<(Kind, Name)>) -> Vec<Name> {
+fn find_candidates(
+    config: &Config,
+    wanted: Kind,
+    changed: &BTreeSet<(Kind, Name)>,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Name> {
     let mut reached: BTreeSet<(Kind, &Name)> =
         changed.iter().map(|(kind, name)| (*kind, name)).collect();
     let mut pending = Vec::from_iter(reached.iter().copied());
@@ -121,7 +126,7 @@ fn find_candidates(config: &Config, wanted: Kind, changed: &BTreeSet<(Kind, Name
             return config.names(wanted);
         }
         for user in FOLLOWED_KINDS {
-            for user_name in config.users_of(user, kind, name) {
+            for user_name in config.possible_users(user, [(kind, name)], catalog) {
                 if reached.insert((user, user_name)) {
                     pending.push((user, user_name));
                 }
@@ -129,7 +134,7 @@ fn find_candidates(config: &Config, wanted: Kind, changed: &BTreeSet<(Kind, Name
         }
     }
 
-    let mut candidates = config.users_of_any(wanted, reached.iter().copied());
+    let mut candidates = config.possible_users(wanted, reached.iter().copied(), catalog);
     for (kind, name) in reached {
         if kind == wanted && config.get(kind, name).is_some() {
             candidates.insert(name);

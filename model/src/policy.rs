@@ -73,9 +73,14 @@ impl Policy {
 ///
 /// The methods return `None` if the type is unknown, or if the settings can't be parsed.
 pub trait PolicyCatalog {
-    /// Returns the objects that the policy references. Their names are among its
-    /// [possible names](Policy::possible_names).
+    /// Returns the objects that the policy references.
     fn references(&self, policy: &Policy) -> Option<Vec<Reference>>;
+
+    /// Returns the types whose policies may reference an object that is not among their
+    /// [possible names](Policy::possible_names), for example by a default.
+    fn types_with_implied_references(&self) -> Vec<&str> {
+        Vec::new()
+    }
 
     /// Returns which credentials the policy accepts and issues.
     fn credentials(&self, name: &Name, policy: &Policy) -> Option<CredentialUse>;

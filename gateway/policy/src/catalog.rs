@@ -14,8 +14,7 @@
 //!   types add theirs to a table of the process, before the workers start.
 //! - **References and credentials** are declared on the parsed config, and reach checks and tasks
 //!   as a `PolicyCatalog`. So a missing object is reported only once its policy parses. A change of
-//!   a policy, secret, schema, rule set or address list parses all policies, and compiles only the
-//!   dependent ones.
+//!   a policy, secret, schema, rule set or address list compiles only the dependent policies.
 //! - **A stored policy that the node can't parse** keeps its rotating keys. The node also refuses
 //!   to delete an object whose name occurs as a value in that policy.
 //! - **Routes** of a policy begin with `/.`, so other requests skip them with one comparison.
@@ -119,6 +118,8 @@ pub struct Registration {
     /// The result of `schema`, which is generated for the first policy of the type.
     object_schema: OnceLock<Arc<ObjectSchema>>,
     references: fn(&model::Policy) -> Option<Vec<Reference>>,
+    /// See [`Catalog::with_spelled_references`].
+    spells_references: bool,
     credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
     refuses_in: fn(&model::Policy) -> Option<Isolation>,
 }
@@ -174,6 +175,7 @@ impl Registration {
                 let spec = spec::parse::<T>(UNUSED_ERROR_PATH, policy).ok()?;
                 Some(T::references(&spec))
             },
+            spells_references: false,
             credentials: |name, policy| {
                 let spec = parse_spec::<T>(name, policy).ok()?;
                 Some(T::credentials(name, &spec))
@@ -306,6 +308,16 @@ impl Catalog {
         (policy_type.refuses_in)(policy)
     }
 
+    /// Declares that the types so far reference only objects whose names are whole values or keys
+    /// in a policy's document. A change then need not parse all their policies.
+    #[must_use]
+    pub fn with_spelled_references(mut self) -> Self {
+        for policy_type in Arc::make_mut(&mut self.types) {
+            policy_type.spells_references = true;
+        }
+        self
+    }
+
     /// Returns the type with this name.
     pub fn get(&self, name: &str) -> Option<&Registration> {
         self.iter().find(|policy_type| policy_type.name == name)
@@ -321,7 +333,7 @@ impl PolicyCatalog for Catalog {
         let policy_type = self.get(&policy.kind)?;
         let mut references = (policy_type.references)(policy)?;
         debug_assert!(
-            {
+            !policy_type.spells_references || {
                 let names = policy.possible_names();
                 references
                     .iter()
@@ -340,6 +352,11 @@ impl PolicyCatalog for Catalog {
             }
         }
         Some(references)
+    }
+
+    fn types_with_implied_references(&self) -> Vec<&str> {
+        let implying = self.iter().filter(|known| !known.spells_references);
+        implying.map(|known| known.name).collect()
     }
 
     fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {

@@ -137,7 +137,8 @@ pub(super) fn kinds_using(
     let candidates = BTreeSet::from([(Kind::Upstream, upstream.clone())]);
     let mut kinds = BTreeSet::new();
     for &kind in referring_kinds(Kind::Upstream) {
-        let is_used = config.users_of(kind, Kind::Upstream, upstream).any(|user| {
+        let users = config.possible_users(kind, [(Kind::Upstream, upstream)], catalog);
+        let is_used = users.into_iter().any(|user| {
             find_or_guess(config, kind, user, catalog, &candidates)
                 .iter()
                 .any(|used| used.kind == Kind::Upstream && used.name == *upstream)
@@ -319,7 +320,7 @@ fn check_deleted(
             }
         } else {
             let objects = deleted.iter().map(|(kind, name)| (*kind, name));
-            for name in after.users_of_any(kind, objects) {
+            for name in after.possible_users(kind, objects, catalog) {
                 record(name, find_or_guess(after, kind, name, catalog, deleted));
             }
         }

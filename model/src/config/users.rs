@@ -48,7 +48,7 @@ impl Config {
     }
 
     /// Returns the sorted names of the objects of the kind `user` that refer to this object. For
-    /// policies, these are only candidates: see [`Self::policies_using`]. API keys have
+    /// policies, use [`Self::policies_using`] instead. API keys have
     /// [their own index](crate::key::Keys::of_consumer).
     pub fn users_of<'c>(
         &'c self,
@@ -73,6 +73,22 @@ impl Config {
         let mut users = BTreeSet::new();
         for (kind, name) in objects {
             users.extend(self.users_of(user, kind, name));
+        }
+        users
+    }
+
+    /// Like [`Self::users_of_any`], but complete for policies of all types.
+    pub(crate) fn possible_users<'n>(
+        &self,
+        user: Kind,
+        objects: impl IntoIterator<Item = (Kind, &'n Name)>,
+        catalog: &dyn PolicyCatalog,
+    ) -> BTreeSet<&Name> {
+        let mut users = self.users_of_any(user, objects);
+        if user == Kind::Policy {
+            for policy_type in catalog.types_with_implied_references() {
+                users.extend(self.policies_of_type(policy_type));
+            }
         }
         users
     }
@@ -107,7 +123,7 @@ impl Config {
         objects: &BTreeSet<(Kind, &Name)>,
         catalog: &dyn PolicyCatalog,
     ) -> BTreeSet<&Name> {
-        let candidates = self.users_of_any(Kind::Policy, objects.iter().copied());
+        let candidates = self.possible_users(Kind::Policy, objects.iter().copied(), catalog);
         let mut policies = BTreeSet::new();
         for (name, entry) in self.policies.select(candidates) {
             let references = catalog.references(&entry.spec).unwrap_or_default();

@@ -26,11 +26,14 @@ fn register_all() -> Catalog {
     families
         .into_iter()
         .fold(Catalog::default(), |catalog, register| register(catalog))
+        .with_spelled_references()
 }
 
 #[cfg(test)]
 mod tests {
-    use model::PolicyCatalog;
+    use std::collections::BTreeMap;
+
+    use model::{Config, Kind, Name, Op, PolicyCatalog, policy::Reference};
     use policy::{BuildContext, BuildResult, PolicyType, Stage};
 
     use super::*;
@@ -40,11 +43,30 @@ mod tests {
     impl PolicyType for Added {
         const NAME: &'static str = "added";
         const STAGE: Stage = Stage::Limit;
-        type Spec = ();
+        type Spec = BTreeMap<String, String>;
 
-        fn build((): (), _: BuildContext<'_>) -> BuildResult {
+        fn references(_: &Self::Spec) -> Vec<Reference> {
+            let name = Name::new("by-default").unwrap();
+            vec![Reference::new("secret", Kind::Secret, &name)]
+        }
+
+        fn build(_: Self::Spec, _: BuildContext<'_>) -> BuildResult {
             Err(Vec::new())
         }
+    }
+
+    #[test]
+    fn a_policy_of_an_added_type_is_found_by_a_reference_that_it_does_not_spell() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let config = Config::default().with_ops(&[Op::Put {
+            kind: Kind::Policy,
+            name: name("mine"),
+            doc: br#"{"type":"added"}"#.as_slice().into(),
+        }]);
+        let secret = name("by-default");
+        let objects = [(Kind::Secret, &secret)].into();
+        let users = config.policies_using(&objects, &standard().with::<Added>());
+        assert_eq!(Vec::from_iter(users), [&name("mine")]);
     }
 
     #[test]

@@ -137,8 +137,6 @@ pub trait PolicyType: 'static {
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema, rule set or address list changes, the
     /// policy is recompiled. The catalog adds the secrets that expressions name.
-    ///
-    /// Each name must be a whole value or key in the policy's document, and so can't be a default.
     fn references(_spec: &Self::Spec) -> Vec<Reference> {
         Vec::new()
     }
