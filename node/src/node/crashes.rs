@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::{
-    cluster::{handle::ClusterHandle, queries::PeerQuery},
+    cluster::{
+        handle::{ClusterHandle, others},
+        queries::PeerQuery,
+    },
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
     traffic::{LostMember, MINUTE_S},
 };
@@ -28,6 +31,8 @@ use crate::{
 /// The known crashes. The age of the file shows when the node was last running.
 const FILE: StoredFile = StoredFile("crashes");
 const TOUCH_INTERVAL: Duration = Duration::from_secs(30);
+/// The backoff after a member has not confirmed a report of crashes.
+const REPORT_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum number of stored crashes. Beyond it, the two closest crashes become one.
 const CRASHES_MAX: usize = 32;
 
@@ -67,15 +72,17 @@ impl KnownCrashes {
         found
     }
 
-    /// Adds a crash, unless it is known. Nodes differ in the times that they have observed.
+    /// Adds a crash, and joins it with those that it overlaps. Nodes differ in the times that they
+    /// have observed.
     fn add_other(&mut self, node: NodeId, crash: Range<u64>) {
         let crashes = self.others.entry(node).or_default();
-        if !crashes
-            .iter()
-            .any(|known| known.start < crash.end && crash.start < known.end)
-        {
-            add(crashes, crash);
+        let mut joined = crash.clone();
+        let overlaps = |known: &mut Range<u64>| known.start < crash.end && crash.start < known.end;
+        for known in crashes.extract_if(.., overlaps) {
+            joined = joined.start.min(known.start)..joined.end.max(known.end);
         }
+        add(crashes, joined);
+
         if self.others.len() > NODES_MAX {
             self.others.pop_first();
         }
@@ -179,6 +186,62 @@ pub(crate) async fn follow_members(node: Arc<Node>, cluster: Arc<ClusterHandle>)
     }
 }
 
+/// Reports this node's crashes to each running member, because a restart after a crash changes no
+/// entry. The other members ask when they start.
+pub(crate) async fn report_own(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    let report = ReportCrashes::new(&node, &cluster);
+    if report.known.own.is_empty() {
+        return;
+    }
+
+    let mut informed = Vec::new();
+    loop {
+        let mut waiting = others(&cluster.consensus.cluster().borrow(), report.from);
+        waiting.retain(|id| !informed.contains(id));
+        if waiting.is_empty() {
+            return;
+        }
+
+        let asking = waiting
+            .iter()
+            .map(|id| cluster.ask_one(*id, &report, ANSWER_TIMEOUT));
+        let answers = join_all(asking).await;
+        for (id, answer) in waiting.into_iter().zip(answers) {
+            if answer.is_ok() {
+                informed.push(id);
+            }
+        }
+        tokio::time::sleep(REPORT_BACKOFF).await;
+    }
+}
+
+/// Sends a member the crashes that the node `from` knows of.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReportCrashes {
+    from: NodeId,
+    known: KnownCrashes,
+}
+
+impl PeerQuery for ReportCrashes {
+    const NAME: &'static str = "report_crashes";
+    type Answer = ();
+}
+
+impl ReportCrashes {
+    pub(crate) fn new(node: &Node, cluster: &ClusterHandle) -> Self {
+        Self {
+            from: cluster.identity.node_id,
+            known: node.crashes.borrow().clone(),
+        }
+    }
+}
+
+pub(super) async fn receive_report(node: Arc<Node>, report: ReportCrashes) -> Result<(), String> {
+    node.crashes
+        .send_modify(|known| known.merge(report.from, report.known));
+    Ok(())
+}
+
 /// Asks a member for the crashes that it knows of.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GetCrashes;
@@ -202,7 +265,7 @@ pub(crate) async fn find(cluster: &ClusterHandle, times_s: Range<u64>) -> Vec<Cr
     known.list_others(&times_s)
 }
 
-/// Returns all crashes that this node knows of, for a backup.
+/// Returns all crashes that this node knows of, for a scheduled backup.
 pub(crate) fn list_known(node: &Node, cluster: &ClusterHandle) -> Vec<Crash> {
     let mut known = KnownCrashes::default();
     known.merge(cluster.identity.node_id, node.crashes.borrow().clone());
@@ -272,12 +335,20 @@ mod tests {
         add(&mut reported.own, 12..25);
         add(&mut reported.own, 25..30);
         known.merge(NodeId(1), reported);
-        assert_eq!(known.others[&NodeId(1)], [10..20, 25..30]);
+        assert_eq!(known.others[&NodeId(1)], [10..25, 25..30]);
 
         for id in 0..NODES_MAX as u64 {
             known.add_other(NodeId(2 + id), 10..20);
         }
         assert!(known.others.len() == NODES_MAX && !known.others.contains_key(&NodeId(1)));
+    }
+
+    #[test]
+    fn a_crash_that_overlaps_a_known_one_keeps_its_time() {
+        let mut known = KnownCrashes::default();
+        known.add_other(NodeId(1), 10..20);
+        known.add_other(NodeId(1), 19..5_000);
+        assert_eq!(known.list_others(&(4_000..6_000)).len(), 1);
     }
 
     #[test]

@@ -23,6 +23,7 @@ use crate::cluster::{
 /// Adds the responders for the queries in this file.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, super::crashes::respond);
+    responders.add(node, super::crashes::receive_report);
     responders.add(node, super::sources::get_answers);
     responders.add(node, super::wait::respond);
     responders.add(node, get_key_uses);

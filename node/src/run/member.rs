@@ -228,6 +228,7 @@ impl Runner {
         self.spawn_restarted(cluster, floating_ips::reach::watch);
         self.spawn_restarted(cluster, sources::fill_missing);
         self.spawn_restarted(cluster, crashes::follow_members);
+        self.spawn_restarted(cluster, crashes::report_own);
         self.spawn_restarted(cluster, rollout::end_expired_changes);
         self.spawn_restarted(cluster, expire_drains);
         self.spawn_restarted(cluster, expire_leases);

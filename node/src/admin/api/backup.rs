@@ -54,7 +54,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         "backup"
     );
 
-    let crashes = crashes::list_known(&node, cluster);
+    let crashes = Box::pin(crashes::find(cluster, 0..u64::MAX)).await;
     let data = &node.settings.data;
     let exporting = traffic::backup::export(&node.traffic, cluster, data, crashes, Duration::MAX);
     // Boxed, because the future is large.

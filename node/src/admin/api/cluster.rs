@@ -151,7 +151,9 @@ async fn remove_member(
     if !has_counts {
         crate::node::crashes::record_lost(node, node_id, silence);
         if let Some(member) = before.nodes.get(&node_id) {
-            Box::pin(cluster.ask(&LostMember::new(node_id, member))).await;
+            let lost = LostMember::new(node_id, member);
+            let report = crate::node::crashes::ReportCrashes::new(node, cluster);
+            tokio::join!(Box::pin(cluster.ask(&lost)), Box::pin(cluster.ask(&report)));
         }
     }
     Ok(reply::empty())

@@ -230,6 +230,10 @@ fn a_bill_warns_of_a_killed_node_but_not_of_a_stopped_one() {
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
     until_true("the crash is reported", || crashes(&cluster).len() == 1);
+    until_true("the other node keeps the crash for its backups", || {
+        let stored = std::fs::read(cluster.nodes[0].data.join("crashes")).unwrap_or_default();
+        String::from_utf8_lossy(&stored).contains(&format!("\"{id}\":"))
+    });
 
     // The node still knows of the crash after an orderly restart.
     cluster.nodes[1].stop();
