@@ -12,6 +12,7 @@ mod copies;
 mod former;
 mod load;
 mod lost;
+mod open_minute;
 mod range;
 mod report;
 mod restores;
@@ -32,6 +33,7 @@ use std::{
 
 use base::clock::Timestamp;
 use gateway_proxy::{Installed, Samples};
+use journal::DataDir;
 use model::Config;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
@@ -85,6 +87,8 @@ pub(crate) struct Traffic {
     /// The summaries of earlier minutes.
     store: Store,
     copies: Copies,
+    /// The folder of the statistics, which are never encrypted.
+    folder: DataDir,
     /// The disk space for `store` and `copies` together, besides their bills.
     bytes_max: u64,
     disk_bytes: IntGauge,
@@ -134,11 +138,13 @@ impl Traffic {
             store: Store::open(folder, bytes_max),
             // The copies take at most half of the disk space.
             copies: Copies::open(folder.join(COPIES_FOLDER), bytes_max / 2),
+            folder: DataDir::plain(folder),
             bytes_max,
             disk_bytes,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             clocks,
         };
+        traffic.recover_open_minute();
         traffic.update_disk_quota();
         Ok(Arc::new(traffic))
     }
@@ -329,6 +335,7 @@ impl Traffic {
         let ends_minute = is_last || now_s / MINUTE_S != from_s / MINUTE_S;
         if ends_minute && let Some(minute) = steps.close_minute() {
             self.store.add_minute(&minute);
+            self.delete_open_minute();
             self.update_disk_quota();
         }
     }

@@ -148,6 +148,18 @@ def record_past(node: Node) -> None:
         shutil.rmtree(old)
 
 
+def record_killed() -> None:
+    """Records `killed`, whose only request a backup has copied before the minute ended."""
+    with Node("killed").start("run --join-secret-file join-secret --bootstrap init") as node:
+        node.wait_until_ready()
+        gwctl("apply -f - --wait all", COUNTED, node.data)
+        wait_until("the minute does not end soon", lambda: time.time() % 60 < 45)
+        get(node, "/counted", 200)
+        gwctl("cluster backup killed-backup --no-encryption", data=node.data)
+        node.kill()
+    assert node.has("traffic/open-minute")
+
+
 def close_days(node: Node) -> None:
     """Lets a node add up its past hours and days. It does so once a second voter confirms the time."""
     node.environment = {}
@@ -234,6 +246,8 @@ def record(target: Path) -> None:
 
     node = Node("data")
     record_past(node)
+    record_killed()
     close_days(node)
     Path("expected.json").write_text(json.dumps(record_present(node)))
-    pack(target / "files.tar.gz.base64", "data", "forming", "joining", "moving", "contexts.toml", "expected.json")
+    folders = ["data", "forming", "joining", "killed", "moving"]
+    pack(target / "files.tar.gz.base64", *folders, "contexts.toml", "expected.json")

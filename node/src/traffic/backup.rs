@@ -43,7 +43,7 @@ use super::{
     copies::{Copies, Day},
     former::{copy_own_days, record_gap},
     restores::{self, NO_NODE},
-    sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
+    sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, ListIncompleteDays, Sharing},
 };
 use crate::{cluster::handle::ClusterHandle, identity::NodeIdentity};
 
@@ -59,11 +59,27 @@ const NOTES_DAY: Day = Day {
 };
 
 /// What reports need besides the summaries, in order to name their gaps after a restore.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Notes {
     /// The summaries have the requests until this Unix time.
     taken_s: u64,
     crashes: Vec<Crash>,
+    /// The numbers of each node's days whose bills lack requests. The summaries may not say so: an
+    /// older copy can have the most requests, and a day can be missing.
+    #[serde(default)]
+    incomplete: BTreeMap<NodeId, BTreeSet<u64>>,
+}
+
+impl Notes {
+    fn add_incomplete(&mut self, node: NodeId, numbers: impl IntoIterator<Item = u64>) {
+        for number in numbers {
+            self.incomplete.entry(node).or_default().insert(number);
+        }
+    }
+
+    fn has_gaps(&self) -> bool {
+        !self.crashes.is_empty() || !self.incomplete.is_empty()
+    }
 }
 
 /// The encoded statistics, which form the first part of a backup.
@@ -103,7 +119,7 @@ impl Export {
 
     /// Appends the notes, a frame for each silent member, and the end marker.
     fn finish(mut self, notes: &Notes, now_s: u64) -> io::Result<Self> {
-        if self.frames > 0 {
+        if self.frames > 0 || notes.has_gaps() {
             self = self.add(NOTES_DAY, &serde_json::to_vec(notes)?)?;
         }
         for id in self.silent.clone() {
@@ -127,7 +143,7 @@ impl Export {
 
 /// Collects the most complete summary of each node and day, in a temporary file in `data`. It waits
 /// for the newest counts, and then for silent members, each for at most `wait_max`. `crashes` are
-/// the crashes that this node knows of.
+/// the known crashes of all nodes.
 ///
 /// # Errors
 /// Fails if the file can't be written, or if the node is stopping.
@@ -138,9 +154,10 @@ pub(crate) async fn export(
     crashes: Vec<Crash>,
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
-    let notes = Notes {
+    let mut notes = Notes {
         taken_s: Timestamp::now().as_secs(),
         crashes,
+        incomplete: BTreeMap::new(),
     };
     let sharing = Sharing::new(traffic, cluster);
     let data = data.to_owned();
@@ -154,11 +171,15 @@ pub(crate) async fn export(
     let local =
         traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut days_by_holder = vec![(me, local.await?)];
+    notes.add_incomplete(me, traffic.run_blocking(Traffic::incomplete_days).await?);
     let members = sharing.others(me);
     let listed = join_all(members.iter().map(|id| list_days(&sharing, *id, wait_max))).await;
-    for (id, days) in members.into_iter().zip(listed) {
-        match days {
-            Some(days) => days_by_holder.push((id, days)),
+    for (id, listing) in members.into_iter().zip(listed) {
+        match listing {
+            Some(Listing { days, incomplete }) => {
+                days_by_holder.push((id, days));
+                notes.add_incomplete(id, incomplete);
+            }
             None => {
                 export.silent.insert(id);
             }
@@ -166,7 +187,7 @@ pub(crate) async fn export(
     }
 
     for replicas in group_replicas(days_by_holder) {
-        export = add_best_replica(&sharing, export, replicas).await?;
+        export = add_best_replica(&sharing, export, &mut notes, replicas).await?;
     }
 
     let finishing =
@@ -192,20 +213,28 @@ fn group_replicas(days_by_holder: Vec<(NodeId, Vec<Day>)>) -> Vec<Vec<Replica>> 
     groups.into_values().collect()
 }
 
-/// Adds the most complete replica that can be fetched. A holder that fails counts as silent.
+/// Adds the most complete replica that can be fetched. A holder that fails counts as silent. The
+/// day is noted as incomplete if a replica with more requests can't be fetched.
 async fn add_best_replica(
     sharing: &Sharing<'_>,
     mut export: Export,
+    notes: &mut Notes,
     mut replicas: Vec<Replica>,
 ) -> anyhow::Result<Export> {
     // The sort is stable, so this node's copy is preferred to equal ones.
     replicas.sort_by_key(|replica| Reverse(replica.day.requests));
+    let Some(best) = replicas.first().map(|replica| replica.day) else {
+        return Ok(export);
+    };
     for Replica { day, holder } in replicas {
         if export.silent.contains(&holder) {
             continue;
         }
         match fetch(sharing, holder, day).await {
             Ok(Some(summary)) => {
+                if day.requests < best.requests {
+                    notes.add_incomplete(best.node, [best.number]);
+                }
                 let adding = sharing
                     .traffic
                     .run_blocking(move |_| export.add(day, &summary));
@@ -218,14 +247,32 @@ async fn add_best_replica(
             }
         }
     }
+    notes.add_incomplete(best.node, [best.number]);
     Ok(export)
 }
 
+/// The days that a member stores.
+struct Listing {
+    days: Vec<Day>,
+    /// The numbers of its own days whose bills lack requests.
+    incomplete: BTreeSet<u64>,
+}
+
 /// Returns the days that a member stores, or `None` if it does not answer in time.
-async fn list_days(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
+async fn list_days(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Listing> {
     let timeout = HAND_OVER_TIMEOUT.min(wait_max);
-    let asking = sharing.ask(member, ListDays);
-    tokio::time::timeout(timeout, asking).await.ok()?.ok()
+    let asking = futures::future::join(
+        sharing.ask(member, ListDays),
+        sharing.ask(member, ListIncompleteDays),
+    );
+    // Boxed, because the future is large.
+    let answers = tokio::time::timeout(timeout, Box::pin(asking)).await;
+    let (days, incomplete) = answers.ok()?;
+    Some(Listing {
+        days: days.ok()?,
+        // Version 0.4.0 does not know this query.
+        incomplete: incomplete.unwrap_or_default(),
+    })
 }
 
 /// Returns the encoded summary of a day from `holder`, or `None` if it no longer has that day.
@@ -330,8 +377,14 @@ impl Days {
                 }
             }
         }
-        let taken_s = self.taken_s(members, changed_s);
-        restores::record(&copies, taken_s..Timestamp::now().as_secs())
+
+        let now_s = Timestamp::now().as_secs();
+        for (id, numbers) in self.notes().into_iter().flat_map(|notes| &notes.incomplete) {
+            for number in numbers {
+                copies.mark_incomplete(*id, *number, now_s)?;
+            }
+        }
+        restores::record(&copies, self.taken_s(members, changed_s)..now_s)
     }
 }
 
@@ -492,7 +545,7 @@ mod tests {
 
         let notes = Notes {
             taken_s: 8,
-            crashes: Vec::new(),
+            ..Notes::default()
         };
         let frames = vec![
             Frame::Day(day, b"summary".to_vec()),
@@ -523,6 +576,48 @@ mod tests {
                 "{at}"
             );
         }
+    }
+
+    /// Writes a backup that has no summaries, and reads it.
+    fn back_up_only(notes: &Notes) -> Days {
+        let export = Export::new(tempfile::tempfile().unwrap());
+        let mut file = export.finish(notes, notes.taken_s).unwrap().file;
+        file.rewind().unwrap();
+        Days::read(Box::new(file)).unwrap().0
+    }
+
+    #[test]
+    fn a_backup_without_summaries_keeps_its_crashes() {
+        let notes = Notes {
+            crashes: vec![Crash {
+                node_id: NodeId(2),
+                from_s: 10,
+                to_s: 20,
+            }],
+            ..Notes::default()
+        };
+        assert_eq!(back_up_only(&notes).crashes(), notes.crashes);
+    }
+
+    #[test]
+    fn an_incomplete_day_is_incomplete_after_a_restore() {
+        let now_s = Timestamp::now().as_secs();
+        let mut notes = Notes {
+            taken_s: now_s,
+            ..Notes::default()
+        };
+        notes.add_incomplete(NodeId(2), [now_s / DAY_S - 1]);
+        let data = tempfile::tempdir().unwrap();
+        back_up_only(&notes)
+            .restore(data.path(), &BTreeMap::new(), now_s)
+            .unwrap();
+
+        let mut counts = Counts::default();
+        let copies = open_copies(data.path());
+        copies.read(NodeId(2), &(0..now_s), Parts::BILL, &mut |day| {
+            counts.add(day);
+        });
+        assert!(counts.bill.is_incomplete);
     }
 
     #[test]
@@ -571,7 +666,7 @@ mod tests {
         let now_s = Timestamp::now().as_secs();
         let notes = Frame::Notes(Notes {
             taken_s: now_s - 100,
-            crashes: Vec::new(),
+            ..Notes::default()
         });
         for (frames, expected_s) in [(vec![notes], now_s - 100), (Vec::new(), now_s - 500)] {
             let data = tempfile::tempdir().unwrap();

@@ -236,6 +236,10 @@ impl Copies {
     /// Makes the bill of a node's day say that requests are missing, and keeps the counts. The
     /// node's own summary would not replace a copy that has as many requests.
     pub(super) fn mark_incomplete(&self, node: NodeId, number: u64, now_s: u64) -> io::Result<()> {
+        if number < (now_s / DAY_S).saturating_sub(DAYS_MAX) {
+            return Ok(());
+        }
+
         let empty = Day {
             number,
             node,

@@ -33,6 +33,8 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
             traffic.copies.store(day, &summary)?;
         }
     }
+    // A day that has lost all its requests is not among the own days.
+    traffic.mark_copies(id, &traffic.incomplete_days())?;
     Ok(())
 }
 
@@ -157,6 +159,25 @@ mod tests {
 
         let marked = Summary::decode(&copies.load(day).unwrap(), Parts::ALL).unwrap();
         assert_eq!(marked.gap_from_s, Some(11 * DAY_S + 5_000));
+    }
+
+    #[test]
+    fn a_day_that_has_lost_all_its_requests_becomes_an_incomplete_copy() {
+        let folder = tempfile::tempdir().unwrap();
+        let number = Timestamp::now().as_secs() / DAY_S - 3;
+        Traffic::for_tests(folder.path())
+            .store
+            .add_minute(&first_minute(number));
+        let file = journal::fuzzing::path(&folder.path().join("minutes"), 0);
+        let bytes = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+        copy_own_days(folder.path(), NodeId(7), "gw").unwrap();
+
+        let mut counts = Counts::default();
+        let times_s = number * DAY_S..(number + 1) * DAY_S;
+        let copies = &Traffic::for_tests(folder.path()).copies;
+        copies.read(NodeId(7), &times_s, Parts::BILL, &mut |day| counts.add(day));
+        assert!(counts.bill.is_incomplete);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use traffic::{Parts, Summary};
 use super::{
     Traffic,
     copies::Day,
-    store::{DAY_PARTS, DAY_S, DAYS_MAX, summarize_day},
+    store::{DAY_PARTS, DAY_S, summarize_day},
 };
 use crate::cluster::{
     handle::{ClusterHandle, Membership, others},
@@ -117,6 +117,7 @@ impl Traffic {
             return self.copies.load(day);
         }
         let mut summary = self.own_day(day.number)?;
+        self.save_open_minute();
         name.clone_into(&mut summary.node_name);
         Some(summary.encode())
     }
@@ -127,7 +128,7 @@ impl Traffic {
         counts.totals().stats.tally.requests
     }
 
-    fn incomplete_days(&self) -> BTreeSet<u64> {
+    pub(super) fn incomplete_days(&self) -> BTreeSet<u64> {
         self.store.incomplete_days(Timestamp::now().as_secs())
     }
 
@@ -141,9 +142,9 @@ impl Traffic {
     }
 
     /// Marks the copies of the days that a member has listed as incomplete.
-    fn mark_copies(&self, node: NodeId, numbers: &BTreeSet<u64>) -> io::Result<()> {
+    pub(super) fn mark_copies(&self, node: NodeId, numbers: &BTreeSet<u64>) -> io::Result<()> {
         let now_s = Timestamp::now().as_secs();
-        for number in numbers.range((now_s / DAY_S).saturating_sub(DAYS_MAX)..) {
+        for number in numbers {
             self.copies.mark_incomplete(node, *number, now_s)?;
         }
         self.update_disk_quota();

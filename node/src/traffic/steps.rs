@@ -48,18 +48,26 @@ impl RecentSteps {
         self.0.front().map(|step| step.times_s.start)
     }
 
-    /// Adds up the steps that are not on the disk yet. From now on, they count as stored.
-    pub(super) fn close_minute(&mut self) -> Option<Summary> {
-        let mut counts = Counts::default();
+    /// Adds the steps that are not on the disk yet to `counts`, and returns their time.
+    pub(super) fn add_unstored(&self, counts: &mut Counts) -> Option<Range<u64>> {
         let mut times_s = None::<Range<u64>>;
-        for step in self.0.iter_mut().filter(|step| !step.is_stored) {
-            step.is_stored = true;
+        for step in self.0.iter().filter(|step| !step.is_stored) {
             if let Some(summary) = step.summary(Parts::ALL.into()) {
                 counts.add(&summary);
             }
             let from_s = times_s.map_or(step.times_s.start, |times_s| times_s.start);
             // The clock may have been set back.
             times_s = Some(from_s..step.times_s.end.max(from_s));
+        }
+        times_s
+    }
+
+    /// Adds up the steps that are not on the disk yet. From now on, they count as stored.
+    pub(super) fn close_minute(&mut self) -> Option<Summary> {
+        let mut counts = Counts::default();
+        let times_s = self.add_unstored(&mut counts);
+        for step in &mut self.0 {
+            step.is_stored = true;
         }
 
         let period = Timestamp::range_from_secs(times_s?);

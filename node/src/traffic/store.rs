@@ -234,6 +234,11 @@ impl Store {
         self.append(MINUTES, minute.from_s, minute);
     }
 
+    /// True if a minute that begins at this time is stored.
+    pub(super) fn has_minute(&self, from_s: u64) -> bool {
+        self.has_summary(MINUTES, from_s..from_s.saturating_add(1))
+    }
+
     /// Deletes the summaries that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
         let now = Timestamp::from_secs(now_s);

@@ -135,6 +135,20 @@ fn a_node_reports_the_backlog_of_quotas_of_each_release() {
 }
 
 #[test]
+fn a_killed_node_keeps_the_open_minute_of_each_release() {
+    for dir in unpack_all("files") {
+        // Version 0.4.0 did not save it.
+        if !dir.path().join("killed").exists() {
+            continue;
+        }
+        let mut recorded = Recorded::new(dir, "killed");
+        recorded.start();
+        let line = recorded.on_socket("traffic --route counted --since 7d");
+        assert_eq!(recorded.gwctl.json(&line)["total"]["requests"], 1);
+    }
+}
+
+#[test]
 fn a_node_knows_which_objects_came_from_the_served_file_of_each_release() {
     for dir in unpack_all("files") {
         let file = dir.path().join("served.yaml");

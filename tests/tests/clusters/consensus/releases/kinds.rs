@@ -13,7 +13,7 @@
 //!   join, move to a restored cluster, or rejoin.
 //! - `served.json`, `served-save.json`: the objects that came from the files of `gwnode serve`.
 //! - `quota-backlog`: the quota usage that the node could not commit before it stopped.
-//! - `traffic/`: the traffic statistics.
+//! - `traffic/`: the traffic statistics. `open-minute` has the copied requests of a killed node.
 //! - `gateway/spools/`: the log records that a sink has not confirmed yet.
 //!
 //! A release may discard these caches:
