@@ -18,6 +18,7 @@ pub mod required;
 mod revocations;
 pub mod route;
 pub mod router;
+mod shared_targets;
 pub mod sinks;
 pub mod site;
 mod spellings;
@@ -67,6 +68,7 @@ use self::{
     known_keys::{Digest, KnownKeys},
     protected_headers::ProtectedHeaders,
     revocations::Revocations,
+    shared_targets::TargetIndex,
 };
 use crate::compiled::{
     metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router,
@@ -112,6 +114,8 @@ pub struct CompiledConfig {
     pub router: Router,
     /// Finds the routes near a pattern.
     index: RouteIndex,
+    /// Finds the upstreams that have a target.
+    targets: TargetIndex,
     /// When this node began to install the revision, in whole milliseconds.
     pub revision_at: Timestamp,
     /// Changes whenever a route is removed or replaced. The revision can't show this: while a
@@ -228,6 +232,7 @@ impl CompiledConfig {
             rate_secret: HashSecret::default(),
             router: Router::new(hasher.clone()),
             index: RouteIndex::default(),
+            targets: TargetIndex::default(),
             revision_at: Timestamp::EPOCH,
             routes_version: 0,
             protections_version: 0,

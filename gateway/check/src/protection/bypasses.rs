@@ -21,7 +21,6 @@ use model::{
     Config, HostPattern, Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
     cluster::Role,
-    drain::canonical_address,
 };
 
 use self::{previous::Previous, targets::Targets};
@@ -82,7 +81,7 @@ pub(crate) fn find<'p>(
     if !has_avoidable_requirement(compiled) {
         return Vec::new();
     }
-    let targets = Targets::new(config);
+    let targets = Targets::new(compiled);
     let selected = targets.select(selection);
     if selected.is_empty() {
         return Vec::new();
@@ -265,23 +264,6 @@ fn tcp_routes_by_upstream(config: &Config) -> BTreeMap<&Name, &Name> {
         }
     }
     routes
-}
-
-/// Returns the distinct groups of upstreams that share a target.
-pub(super) fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
-    let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
-    for (name, entry) in &config.upstreams {
-        for target in &entry.spec.targets {
-            let key = match (&target.address, target.service_query()) {
-                (Some(address), _) => canonical_address(address),
-                (None, Some(query)) => query.to_string(),
-                // Hosts register themselves for one upstream.
-                (None, None) => format!("registered for {name}"),
-            };
-            by_target.entry(key).or_default().push(name);
-        }
-    }
-    by_target.into_values().collect()
 }
 
 /// Collects the results of a search.

@@ -16,7 +16,6 @@ use model::{
 };
 
 use super::{
-    bypasses,
     losses::{self, PAIRS_MAX, View},
     moved_paths, new_hosts,
     replacements::replaces,
@@ -163,7 +162,7 @@ impl<'p> Moves<'p> {
             .collect();
 
         // With a new address, an upstream may lead to the target of a protected route.
-        let joined = separated_upstreams(&compiled.config, &self.old.compiled.config);
+        let joined = separated_upstreams(compiled, self.old.compiled);
         names.extend(routes_to(compiled, &joined).map(|route| &route.name));
         names
     }
@@ -469,7 +468,7 @@ impl<'p> Moves<'p> {
                 .filter(leaves)
                 .map(|[from, _]| from.clone()),
         );
-        let separated = separated_upstreams(&old.config, &new.config);
+        let separated = separated_upstreams(old, new);
         leaving.extend(routes_to(old, &separated).flat_map(|route| HostMatch::list(old, route)));
 
         for host_match in leaving.iter().filter(|own| own.route.may_protect()) {
@@ -536,15 +535,25 @@ pub(super) fn only_answers(route: &CompiledRoute) -> bool {
 }
 
 /// Returns the upstreams that may no longer have a target in common with another one.
-fn separated_upstreams<'c>(before: &'c Config, after: &'c Config) -> BTreeSet<&'c Name> {
-    let mut diffs = before.upstreams.diff(&after.upstreams);
-    let has_other_targets = diffs.any(
-        |diff| matches!(diff, Diff::Put(_, Some(old), new) if old.spec.targets != new.spec.targets),
-    );
+fn separated_upstreams<'c>(
+    before: &'c CompiledConfig,
+    after: &'c CompiledConfig,
+) -> BTreeSet<&'c Name> {
+    let mut changed = BTreeSet::new();
+    let mut has_other_targets = false;
+    for diff in before.config.upstreams.diff(&after.config.upstreams) {
+        changed.insert(diff.name());
+        if let Diff::Put(_, Some(old), new) = diff {
+            has_other_targets |= old.spec.targets != new.spec.targets;
+        }
+    }
     if !has_other_targets {
         return BTreeSet::new();
     }
-    let [old, new] = [before, after].map(bypasses::upstreams_by_target);
+
+    // Unchanged upstreams keep their targets, so a group can only part if it has a changed one.
+    let old = before.upstreams_by_target(&changed);
+    let new = after.upstreams_by_target(&changed);
     let parted = old.difference(&new).filter(|group| group.len() > 1);
     parted.flatten().copied().collect()
 }

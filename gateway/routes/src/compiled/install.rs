@@ -171,6 +171,7 @@ impl CompiledConfig {
                 violations: violations.into_vec(),
             });
         }
+        next.targets.update(&self.config, config);
         next.config = config.clone();
         next.protections_version += u64::from(!has_same_protections(self, &next));
         let has_other_credentials =
@@ -232,6 +233,7 @@ impl CompiledConfig {
         for diff in self.config.sites.diff(&config.sites) {
             next.sites.remove(diff.name());
         }
+        next.targets.update(&self.config, &config);
         next.config = config;
         next
     }

@@ -6,10 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_routes::index::may_alias_pages;
-use model::{Config, HostPattern, Kind, Name, Route};
+use gateway_routes::{CompiledConfig, index::may_alias_pages};
+use model::{HostPattern, Kind, Name, Route};
 
-use super::upstreams_by_target;
 use crate::{protection::losses::Selection, search::upstream_mapping::UpstreamMapping};
 
 /// The host patterns of requirements that contain all hosts of a route.
@@ -17,18 +16,18 @@ type Class<'c> = Vec<&'c str>;
 
 /// The targets of a config with requirements.
 pub(super) struct Targets<'c> {
-    config: &'c Config,
+    compiled: &'c CompiledConfig,
     /// The host patterns that requirements name.
     named_hosts: BTreeSet<&'c str>,
 }
 
 impl<'c> Targets<'c> {
-    pub(super) fn new(config: &'c Config) -> Self {
-        let requirements = config.requirements.values();
+    pub(super) fn new(compiled: &'c CompiledConfig) -> Self {
+        let requirements = compiled.config.requirements.values();
         let host_prefixes = requirements.flat_map(|entry| entry.spec.listed_host_prefixes());
         let hosts = host_prefixes.map(|host_prefix| host_prefix.host);
         Self {
-            config,
+            compiled,
             named_hosts: hosts.filter(|host| !host.is_empty()).collect(),
         }
     }
@@ -36,7 +35,7 @@ impl<'c> Targets<'c> {
     /// Returns the upstreams of each target to which a selected object leads, unless only HTTP
     /// routes of one class lead there.
     pub(super) fn select(&self, selection: &Selection<'_>) -> BTreeSet<Vec<&'c Name>> {
-        let config = self.config;
+        let config = &self.compiled.config;
         let mut touched: BTreeSet<&Name> = BTreeSet::new();
         for &(kind, name) in selection {
             match kind {
@@ -51,19 +50,14 @@ impl<'c> Targets<'c> {
                 _ => {}
             }
         }
-        if touched.is_empty() {
-            return BTreeSet::new();
-        }
 
-        let mut targets = upstreams_by_target(config);
-        targets.retain(|upstreams| {
-            upstreams.iter().any(|name| touched.contains(*name)) && self.may_have_bypass(upstreams)
-        });
+        let mut targets = self.compiled.upstreams_by_target(&touched);
+        targets.retain(|upstreams| self.may_have_bypass(upstreams));
         targets
     }
 
     fn may_have_bypass(&self, upstreams: &[&Name]) -> bool {
-        let config = self.config;
+        let config = &self.compiled.config;
         let users = |user: Kind| {
             let names = upstreams.iter();
             names.flat_map(move |name| config.users_of(user, Kind::Upstream, name))
@@ -125,6 +119,7 @@ impl<'c> Targets<'c> {
 
 #[cfg(test)]
 mod tests {
+    use model::Config;
     use serde_json::json;
     use testkit::put;
 
@@ -162,9 +157,11 @@ mod tests {
                 ),
                 put(Kind::Route, "b", route),
             ]);
+            let empty = CompiledConfig::new(policies_standard::standard());
+            let compiled = empty.with_routes_of(&config);
             for name in config.routes.keys() {
                 let selection = Selection::from([(Kind::Route, name)]);
-                let found = Targets::new(&config).select(&selection);
+                let found = Targets::new(&compiled).select(&selection);
                 assert_eq!(!found.is_empty(), is_searched, "{required} {route}");
             }
         }

@@ -276,6 +276,20 @@ fn only_a_change_that_can_open_a_way_gets_its_warning() {
 }
 
 #[test]
+fn a_further_target_of_the_protected_upstream_can_open_a_way() {
+    let mut config = protected();
+    apply(&mut config, json!({"routes": {"r": {"upstream": "other"}}}));
+    for (address, expected) in [
+        ("10.0.0.2:81", ""),
+        ("10.0.0.2:80", "GET any.invalid/admin "),
+    ] {
+        let targets = json!([{"address": "10.0.0.1:80"}, {"address": address}]);
+        let document = json!({"upstreams": {"u": {"targets": targets}}});
+        assert_warning(&apply(&mut config, document), expected);
+    }
+}
+
+#[test]
 fn a_bypass_between_the_routes_of_a_team_names_no_path_of_another_owner() {
     let mut config = Config::default();
     let platform = json!({
