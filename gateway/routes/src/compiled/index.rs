@@ -20,6 +20,10 @@ const LOOKUPS_MIN: usize = 64;
 #[derive(Clone, Default)]
 pub(super) struct RouteIndex {
     places: OrdSet<Place>,
+    /// The routes that serve a site.
+    with_site: OrdSet<Name>,
+    /// The routes with a [fixed error](CompiledRoute::fixed_error).
+    with_fixed_error: OrdSet<Name>,
     /// The number of routes for which [`may_alias_pages`] is true.
     aliasing_count: usize,
 }
@@ -40,12 +44,24 @@ impl RouteIndex {
         for place in places_of(route) {
             self.places.insert(place);
         }
+        if route.site().is_some() {
+            self.with_site.insert(route.name.clone());
+        }
+        if route.fixed_error().is_some() {
+            self.with_fixed_error.insert(route.name.clone());
+        }
         self.aliasing_count += usize::from(may_alias_pages(route.spec()));
     }
 
     pub(super) fn remove(&mut self, route: &CompiledRoute) {
         for place in places_of(route) {
             self.places.remove(&place);
+        }
+        if route.site().is_some() {
+            self.with_site.remove(&route.name);
+        }
+        if route.fixed_error().is_some() {
+            self.with_fixed_error.remove(&route.name);
         }
         self.aliasing_count -= usize::from(may_alias_pages(route.spec()));
     }
@@ -120,6 +136,18 @@ impl CompiledConfig {
         names.dedup();
         let routes = names.into_iter().filter_map(|name| self.routes.get(name));
         routes.collect()
+    }
+
+    /// Returns the routes that serve a site, sorted by name.
+    pub fn routes_with_site(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
+        let names = self.index.with_site.iter();
+        names.filter_map(|name| self.routes.get(name))
+    }
+
+    /// Returns the routes with a [fixed error](CompiledRoute::fixed_error).
+    pub fn routes_with_fixed_error(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
+        let names = self.index.with_fixed_error.iter();
+        names.filter_map(|name| self.routes.get(name))
     }
 
     /// False if [`may_alias_pages`] is false for all routes.
@@ -222,6 +250,27 @@ mod tests {
         let moved = config.with_ops(&[route("api", "b.example", "/api")]);
         let compiled = compiled.with_routes_of(&moved);
         assert_eq!(near(&compiled, "a.example", "/api"), "all users");
+    }
+
+    #[test]
+    fn a_route_is_listed_only_while_it_has_a_site_or_a_fixed_error() {
+        let mut config = Config::default();
+        let site = testkit::site(&mut config, "s", json!({}), &[("index.html", "a")]);
+        config = config.with_ops(&[put(Kind::Site, "s", &site)]);
+        let mut compiled = CompiledConfig::empty();
+        for (spec, expected) in [
+            (json!({"site": "s"}), [1, 0]),
+            (json!({"respond": {"status": 403}}), [0, 1]),
+            (json!({"respond": {"status": 200}}), [0, 0]),
+        ] {
+            config = config.with_ops(&[put(Kind::Route, "r", &spec)]);
+            compiled = compiled.with_routes_of(&config);
+            let counts = [
+                compiled.routes_with_site().count(),
+                compiled.routes_with_fixed_error().count(),
+            ];
+            assert_eq!(counts, expected, "{spec}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use gateway_routes::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    AccessList, HostPattern, Kind, Name, PolicyCatalog,
+    AccessList, HostPattern, Name, PolicyCatalog,
     api::{LossKind, Unprotected},
 };
 use policy::Stage;
@@ -61,11 +61,8 @@ pub(super) struct Visit<'w, 'p> {
 
 pub(super) fn routes_by_site(compiled: &CompiledConfig) -> Routes<'_> {
     let mut routes = Routes::new();
-    let sites: BTreeSet<&Name> = compiled.config.sites.keys().collect();
-    for (name, _) in compiled.config.routes_using(Kind::Site, &sites) {
-        if let Some(route) = compiled.routes.get(name)
-            && let Some(site) = route.site()
-        {
+    for route in compiled.routes_with_site() {
+        if let Some(site) = route.site() {
             routes.entry(site).or_default().push(route);
         }
     }
@@ -80,7 +77,7 @@ pub(super) fn list_ways<'p>(view: &'p View<'p>, routes: &Routes<'p>, site: &Name
 
 /// Returns the hosts on which a fixed refusal may keep requests from particular files.
 pub(super) fn hosts_with_refusals(compiled: &CompiledConfig) -> BTreeSet<&str> {
-    let refusing = compiled.routes.values().filter(|route| {
+    let refusing = compiled.routes_with_fixed_error().filter(|route| {
         (0..route.matches.len()).any(|index| refuses_files(Matched::new(route, index)))
     });
     refusing.flat_map(|route| route.hosts()).collect()
