@@ -26,6 +26,9 @@ use crate::{
     },
 };
 
+/// With more changed host patterns, it is cheaper to examine all hosts than to compare with each.
+const COMPARED_MAX: usize = 64;
+
 /// The TCP routes on the TLS listener, and the certificates with which they compete.
 struct TlsListener<'c> {
     /// The routes by their host patterns. `*` stands for all hosts.
@@ -35,6 +38,11 @@ struct TlsListener<'c> {
 
 /// Returns an example for each protected route whose TLS connections newly go to a TCP route.
 pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprotected> {
+    let changes = |kind: Kind| ops.iter().any(|op| op.kind() == kind);
+    // A loss needs a host that changes sides, and a new gap needs an affected route.
+    if !changes(Kind::TcpRoute) && !changes(Kind::Certificate) && new.affected.routes.is_empty() {
+        return Vec::new();
+    }
     let after = TlsListener::new(&new.compiled.config);
     if after.routes.is_empty() {
         return Vec::new();
@@ -50,25 +58,29 @@ pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprot
         (pattern != "*" || has_certificate()).then_some(route)
     };
     let old_hosts = &old.compiled.config.certificate_hosts;
-    let changes = |kind: Kind| ops.iter().any(|op| op.kind() == kind);
+    let recertified = changed_hosts(&old.compiled.config, &new.compiled.config);
     // Without a change of TCP routes, they gain a host only if it loses its certificates.
-    let mut certified = BTreeSet::new();
-    if changes(Kind::TcpRoute) {
-        certified.extend(old_hosts.patterns());
-    } else if changes(Kind::Certificate) {
-        certified = changed_hosts(&old.compiled.config, &new.compiled.config);
-        certified.retain(|host| new.compiled.config.certificate_hosts.find(host).is_none());
-    }
-    if changes(Kind::TcpRoute) || !certified.is_empty() {
+    let mut certified = recertified.clone();
+    certified.retain(|host| new.compiled.config.certificate_hosts.find(host).is_none());
+    if changes(Kind::TcpRoute) || (changes(Kind::Certificate) && !certified.is_empty()) {
+        let changed = find_changed_patterns(&before, &after, recertified);
+        let is_changed = |host: &&str| {
+            let mut patterns = changed.iter();
+            patterns.any(|pattern| HostPattern::new(pattern).overlaps(host))
+        };
         let new_taker = |host: &str| taker(host).filter(|_| before.route(host).is_none());
         let mut hosts = certified;
-        hosts.extend(after.routes.keys().copied());
+        if changes(Kind::TcpRoute) {
+            hosts = old_hosts.patterns().filter(is_changed).collect();
+        }
+        hosts.extend(after.routes.keys().copied().filter(is_changed));
         hosts.retain(|host| *host != "*" && new_taker(&example_host(host)).is_some());
 
         // A route for all hosts is no reason to keep each name below a wildcard certificate.
         let is_named =
             |host: &str| old_hosts.find(host).is_some() || old.requires_certificate(host);
-        for route in old.compiled.routes.values() {
+        let pairs = changed.iter().map(|&pattern| (pattern, ""));
+        for route in old.compiled.routes_near(pairs) {
             for own in HostMatch::list(old.compiled, route) {
                 let mut parts = vec![own.clone()];
                 if !HostPattern::new(own.host).is_exact() {
@@ -107,6 +119,27 @@ pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprot
     let unfinished = search.unfinished();
     let unfinished = unfinished.iter().map(losses::unfinished);
     losses.into_values().chain(unfinished).collect()
+}
+
+/// Returns patterns that contain each host which only `after` gives to a TCP route. `recertified`
+/// are the patterns of the changed certificates.
+///
+/// [`TlsListener::route`] reads only the patterns of TCP routes and certificates that contain the
+/// host. So a host can only change sides if such a pattern is new or gone.
+fn find_changed_patterns<'c>(
+    before: &TlsListener<'c>,
+    after: &TlsListener<'c>,
+    recertified: BTreeSet<&'c str>,
+) -> BTreeSet<&'c str> {
+    let mut changed = recertified;
+    for [own, other] in [[before, after], [after, before]] {
+        let patterns = own.routes.keys().copied();
+        changed.extend(patterns.filter(|pattern| !other.routes.contains_key(pattern)));
+    }
+    if changed.len() > COMPARED_MAX {
+        return BTreeSet::from(["*"]);
+    }
+    changed
 }
 
 /// Adds the first loss of each route among these host matches.

@@ -51,6 +51,45 @@ fn a_tcp_route_must_not_take_a_protected_host() {
 }
 
 #[test]
+fn an_edited_tcp_route_must_not_gain_a_protected_host() {
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        api(&["keys"]),
+        tcp_route(&["db.example"]),
+    ]);
+    for (host, expected) in [
+        ("api.example", "api"),
+        ("*.example", "api"),
+        ("a.api.example", ""),
+    ] {
+        // A change of many hosts is searched in another way.
+        for count in [1, 100] {
+            let others = Vec::from_iter((0..count).map(|index| format!("h{index}.test")));
+            let mut hosts = vec!["db.example", host];
+            hosts.extend(others.iter().map(String::as_str));
+            assert_eq!(flag(&before, &[tcp_route(&hosts)]), expected, "{host}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_certificate_must_not_open_a_host_beside_a_change_of_another_tcp_route() {
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        certificate("api.example", false),
+        api(&["keys"]),
+        tcp_route(&["*.example"]),
+    ]);
+    let spec = json!({"hosts": ["db.test"], "upstream": "v"});
+    let ops = [
+        put(Kind::TcpRoute, "other", &spec),
+        delete(Kind::Certificate, "tls"),
+    ];
+    assert_eq!(flag(&before, &ops[..1]), "");
+    assert_eq!(flag(&before, &ops), "api");
+}
+
+#[test]
 fn a_route_for_all_hosts_keeps_only_the_hosts_that_a_certificate_names() {
     for (host, expected) in [("db.example", "admin"), ("*.example", ""), ("a.test", "")] {
         let before = config(&[certificate(host, false)]);
