@@ -12,7 +12,7 @@ pub(crate) mod path_search;
 pub(crate) mod upstream_mapping;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
@@ -65,9 +65,13 @@ pub(crate) enum Attempt<'p, T> {
 /// The paths of a host prefix.
 type Prefix<'c> = (&'c str, Spelling);
 
+/// The host prefixes of all requirements and teams, by their host.
+type PrefixesByHost<'c> = BTreeMap<&'c str, BTreeSet<Prefix<'c>>>;
+
 pub(crate) struct Search<'c> {
-    /// The host prefixes of all requirements and teams, by their host.
-    host_prefixes: BTreeMap<&'c str, BTreeSet<Prefix<'c>>>,
+    configs: Vec<&'c Config>,
+    /// Collected at the first use, because most changes have no pair of routes to search.
+    host_prefixes: OnceCell<PrefixesByHost<'c>>,
     regexes: RefCell<BTreeMap<(String, Spelling), Rc<PathSet>>>,
     /// The steps by the first host of their route, so that one host can't use up those of others.
     steps_by_host: RefCell<BTreeMap<String, usize>>,
@@ -118,32 +122,9 @@ type KnownPaths = BTreeMap<String, Option<String>>;
 impl<'c> Search<'c> {
     /// Creates a search with the budget for this many routes.
     pub(crate) fn new(configs: &[&'c Config], routes: usize) -> Self {
-        let mut host_prefixes = BTreeMap::<_, BTreeSet<_>>::new();
-        for config in configs {
-            let mut add = |host, prefix| host_prefixes.entry(host).or_default().insert(prefix);
-            for entry in config.requirements.values() {
-                for (index, host_prefix) in entry.spec.listed_host_prefixes().enumerate() {
-                    // `for` ignores case, and `except` does not.
-                    let ignores_case =
-                        index < entry.spec.host_prefixes.len() && !host_prefix.prefix.is_empty();
-                    let spelling = if ignores_case {
-                        Spelling::AnyCase
-                    } else {
-                        Spelling::Exact
-                    };
-                    add(host_prefix.host, (host_prefix.prefix, spelling));
-                }
-            }
-            for host_prefix in config
-                .teams
-                .values()
-                .flat_map(|entry| entry.spec.host_prefixes())
-            {
-                add(host_prefix.host, (host_prefix.prefix, Spelling::Exact));
-            }
-        }
         Self {
-            host_prefixes,
+            configs: configs.to_vec(),
+            host_prefixes: OnceCell::new(),
             regexes: RefCell::default(),
             steps_by_host: RefCell::default(),
             total_steps: Cell::new(0),
@@ -151,6 +132,11 @@ impl<'c> Search<'c> {
             host_steps_max: STEPS_MAX.min(STEPS_MIN + routes * STEPS_PER_ROUTE),
             unfinished: RefCell::default(),
         }
+    }
+
+    fn host_prefixes(&self) -> &PrefixesByHost<'c> {
+        self.host_prefixes
+            .get_or_init(|| collect_host_prefixes(&self.configs))
     }
 
     /// Returns a route for each set of hosts on which the search has given up, so that its results
@@ -325,7 +311,7 @@ impl<'c> Search<'c> {
             .iter()
             .filter(|host| !HostPattern::new(host).is_exact());
         let narrower = wide.flat_map(|&wide| {
-            let hosts = self.host_prefixes.keys().copied();
+            let hosts = self.host_prefixes().keys().copied();
             hosts.filter(move |host| *host != wide && HostPattern::new(wide).contains(host))
         });
 
@@ -368,7 +354,7 @@ impl<'c> Search<'c> {
     /// Returns the root, and the prefixes on this host that both host matches may reach.
     fn prefixes(&self, host: &str, host_matches: [&HostMatch<'_>; 2]) -> BTreeSet<Prefix<'c>> {
         let mut prefixes = BTreeSet::from([("", Spelling::Exact)]);
-        for (pattern, host_prefixes) in &self.host_prefixes {
+        for (pattern, host_prefixes) in self.host_prefixes() {
             if HostPattern::new(pattern).contains(host) {
                 self.spend_later(host_prefixes.len());
                 prefixes.extend(host_prefixes.iter().filter(|(prefix, _)| {
@@ -379,7 +365,7 @@ impl<'c> Search<'c> {
                 }));
             }
         }
-        self.spend_later(self.host_prefixes.len());
+        self.spend_later(self.host_prefixes().len());
         prefixes
     }
 
@@ -616,6 +602,34 @@ impl<'c> Search<'c> {
         regexes.insert(key, set.clone());
         Ok(set)
     }
+}
+
+fn collect_host_prefixes<'c>(configs: &[&'c Config]) -> PrefixesByHost<'c> {
+    let mut host_prefixes = BTreeMap::<_, BTreeSet<_>>::new();
+    for config in configs {
+        let mut add = |host, prefix| host_prefixes.entry(host).or_default().insert(prefix);
+        for entry in config.requirements.values() {
+            for (index, host_prefix) in entry.spec.listed_host_prefixes().enumerate() {
+                // `for` ignores case, and `except` does not.
+                let ignores_case =
+                    index < entry.spec.host_prefixes.len() && !host_prefix.prefix.is_empty();
+                let spelling = if ignores_case {
+                    Spelling::AnyCase
+                } else {
+                    Spelling::Exact
+                };
+                add(host_prefix.host, (host_prefix.prefix, spelling));
+            }
+        }
+        for host_prefix in config
+            .teams
+            .values()
+            .flat_map(|entry| entry.spec.host_prefixes())
+        {
+            add(host_prefix.host, (host_prefix.prefix, Spelling::Exact));
+        }
+    }
+    host_prefixes
 }
 
 /// True if a route gets or disputes this path as another spelling of its own.

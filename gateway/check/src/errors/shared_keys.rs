@@ -33,8 +33,11 @@ pub(super) fn check(
         return;
     }
 
-    let old = KeyPolicies::new(catalog, before);
     let new = KeyPolicies::new(catalog, after);
+    if new.without_allow.is_empty() {
+        return;
+    }
+    let old = KeyPolicies::new(catalog, before);
     for &name in &new.without_allow {
         // A stored policy that shares its keys already blocks no route.
         if !concerns_keys && old.owners.keys().any(|other| old.share_keys(name, other)) {
