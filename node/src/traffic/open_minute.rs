@@ -9,20 +9,22 @@ use std::{fs, io::ErrorKind};
 use base::clock::Timestamp;
 use traffic::{Counts, Parts, Summary};
 
-use super::Traffic;
+use super::{Traffic, store::DAY_S};
 use crate::os::stored_file::StoredFile;
 
 const FILE: StoredFile = StoredFile("open-minute");
 
 impl Traffic {
-    /// Saves the requests that no stored minute has. Blocks on file I/O.
-    pub(super) fn save_open_minute(&self) {
-        if self.bytes_max == 0 {
+    /// Saves the requests that no stored minute has, if this day can have some of them. Blocks on
+    /// file I/O.
+    pub(super) fn save_open_minute(&self, day_number: u64) {
+        // This lock admits readers, but neither the end of a step nor a second save.
+        let steps = self.steps.upgradable_read();
+        let open_day = self.current.lock().from_s / DAY_S;
+        if self.bytes_max == 0 || day_number < open_day {
             return;
         }
 
-        // This lock admits readers, but neither the end of a step nor a second save.
-        let steps = self.steps.upgradable_read();
         let mut counts = Counts::default();
         let ended_s = steps.add_unstored(&mut counts);
         let current = self.current.lock();
@@ -70,11 +72,33 @@ mod tests {
     use traffic::Record;
 
     use super::*;
-    use crate::traffic::{copies::Day, store::DAY_S};
+    use crate::traffic::copies::Day;
+
+    const FIRST_S: u64 = 20_000 * DAY_S;
+
+    #[test]
+    fn handing_out_an_earlier_day_writes_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        let count = || traffic.current.lock().counts.count(&Record::default());
+        traffic.current.lock().from_s = FIRST_S;
+        count();
+        traffic.end_step(FIRST_S + DAY_S, false);
+        count();
+
+        for (number, is_saved) in [(20_000, false), (20_001, true)] {
+            let day = Day {
+                number,
+                node: NodeId(7),
+                requests: 1,
+            };
+            traffic.load_day(day.node, "gw", day).unwrap();
+            assert_eq!(folder.path().join(FILE.0).exists(), is_saved);
+        }
+    }
 
     #[test]
     fn requests_that_were_copied_survive_a_crash_and_count_once() {
-        const FIRST_S: u64 = 20_000 * DAY_S;
         let day = Day {
             number: 20_000,
             node: NodeId(7),

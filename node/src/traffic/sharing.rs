@@ -117,7 +117,7 @@ impl Traffic {
             return self.copies.load(day);
         }
         let mut summary = self.own_day(day.number)?;
-        self.save_open_minute();
+        self.save_open_minute(day.number);
         name.clone_into(&mut summary.node_name);
         Some(summary.encode())
     }
