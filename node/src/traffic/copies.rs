@@ -260,6 +260,17 @@ impl Copies {
         Ok(())
     }
 
+    /// True if the bill in the copy of a node's day says that requests are missing. The stand-in
+    /// for a damaged copy does not count, because the other copies are intact.
+    pub(super) fn is_marked(&self, node: NodeId, number: u64) -> bool {
+        let stored = self.index.lock().files.get(&(number, node)).copied();
+        stored
+            .filter(|stored| stored.day.requests > 0 || !stored.is_reduced)
+            .and_then(|stored| self.load(stored.day))
+            .and_then(|encoded| Summary::decode(&encoded, Parts::BILL).ok())
+            .is_some_and(|summary| summary.has_incomplete_bill())
+    }
+
     fn write(&self, day: Day, summary: &[u8], is_reduced: bool) -> io::Result<StoredDay> {
         let name = day.file_name();
         let record = journal::seal(name.as_bytes(), summary);
@@ -462,6 +473,7 @@ mod tests {
         fs::write(folder.path().join(day(0, 9).file_name()), "damaged").unwrap();
         assert_eq!(copies.load(day(0, 9)), None);
         assert!(copies.lacks(day(0, 9), NOW_S));
+        assert!(!copies.is_marked(NodeId(2), TODAY));
     }
 
     #[test]

@@ -162,13 +162,20 @@ impl Traffic {
         Some(summarize_day(&counts, from_s?..to_s))
     }
 
-    /// Stores a day that another node has sent.
-    fn store_copy(&self, day: Day, encoded: &[u8]) -> io::Result<()> {
+    /// Stores a day that the node `sender` has sent.
+    fn store_copy(&self, sender: NodeId, mut day: Day, encoded: &[u8]) -> io::Result<()> {
+        let summary = Summary::decode(encoded, Parts::ALL).map_err(io::Error::other)?;
         // Recount, because today's summary may have grown since it was listed.
-        let requests = Summary::decode(encoded, Parts::ALL)
-            .map_err(io::Error::other)?
-            .requests();
-        self.copies.store(Day { requests, ..day }, encoded)?;
+        day.requests = summary.requests();
+
+        // A copy from before a loss can have the most requests, and still lack the later ones.
+        let may_be_outdated = sender != day.node && summary.to_s / DAY_S <= day.number;
+        if may_be_outdated && self.copies.is_marked(day.node, day.number) {
+            let marked = summary.with_incomplete_bill().encode();
+            self.copies.store(day, &marked)?;
+        } else {
+            self.copies.store(day, encoded)?;
+        }
         self.update_disk_quota();
         Ok(())
     }
@@ -242,7 +249,7 @@ impl<'a> Sharing<'a> {
             {
                 let encoded = STANDARD.decode(text)?;
                 self.traffic
-                    .run_blocking(move |traffic| traffic.store_copy(day, &encoded))
+                    .run_blocking(move |traffic| traffic.store_copy(id, day, &encoded))
                     .await??;
             }
         }
@@ -490,7 +497,7 @@ mod tests {
         let minute = counts.summary(Timestamp::range_from_secs(from_s..from_s + 60), Parts::ALL);
         Traffic::for_tests(own).store.add_minute(&minute);
         let peer = Traffic::for_tests(peer);
-        peer.store_copy(day, &minute.encode()).unwrap();
+        peer.store_copy(day.node, day, &minute.encode()).unwrap();
         assert!(!Traffic::for_tests(own).needs_hand_over());
 
         let file = journal::fuzzing::path(&own.join("minutes"), 0);
@@ -503,6 +510,30 @@ mod tests {
             .unwrap();
         let copy = Summary::decode(&peer.copies.load(day).unwrap(), Parts::ALL).unwrap();
         assert!(copy.has_incomplete_bill() && copy.requests() == 1);
+    }
+
+    #[test]
+    fn a_mark_stays_unless_the_node_itself_or_a_copy_of_the_whole_day_replaces_it() {
+        let day = Day {
+            number: Timestamp::now().as_secs() / DAY_S - 3,
+            node: NodeId(7),
+            requests: 1,
+        };
+        let from_s = day.number * DAY_S;
+        let mut counts = Counts::default();
+        counts.count(&Record::default());
+
+        for (sender, length_s, is_marked) in [(8, 600, true), (8, DAY_S, false), (7, 600, false)] {
+            let folder = tempfile::tempdir().unwrap();
+            let peer = Traffic::for_tests(folder.path());
+            peer.mark_copies(day.node, &BTreeSet::from([day.number]))
+                .unwrap();
+
+            let encoded = summarize_day(&counts, from_s..from_s + length_s).encode();
+            peer.store_copy(NodeId(sender), day, &encoded).unwrap();
+            assert_eq!(peer.copies.days(), [day]);
+            assert_eq!(peer.copies.is_marked(day.node, day.number), is_marked);
+        }
     }
 
     #[test]
