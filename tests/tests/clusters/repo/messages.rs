@@ -38,6 +38,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "avoids that a message has the name of its operation twice",
     ),
     (
+        "policies/transform/contract/src/tree.rs",
+        "serde_json reports its limit of nesting only in a text",
+    ),
+    (
         "policies/waf/src/log.rs",
         "hides a secret that the message of a rule quotes",
     ),
