@@ -18,8 +18,6 @@ use crate::support::socket::pipe::{Pipe, SPLICED_BYTES_MIN, Splice};
 const TRAILERS_MAX: usize = 100;
 /// The size of the read buffer for a long body.
 const LONG_READ_BYTES: usize = 64 * 1024;
-/// A body counts as long if more than this many bytes remain.
-const LONG_BODY_BYTES: u64 = 16 * 1024;
 
 /// A decoder for the body of a message.
 #[derive(Debug)]
@@ -115,11 +113,11 @@ impl Decoder {
     /// Returns the free capacity, in bytes, that the buffer should have for the next read.
     #[inline]
     pub fn read_room(&self) -> usize {
-        if self.left().is_none_or(|left| left > LONG_BODY_BYTES) {
-            LONG_READ_BYTES
-        } else {
-            buffers::BYTES
-        }
+        let left = self.left().and_then(|left| usize::try_from(left).ok());
+        // One read takes the rest of the body. With a byte to spare, it also shows that the socket
+        // is empty, which saves a further read.
+        let wanted = left.map_or(usize::MAX, |left| left.saturating_add(1));
+        wanted.clamp(buffers::BYTES, LONG_READ_BYTES)
     }
 
     /// Removes the next part of the body from `buf`.

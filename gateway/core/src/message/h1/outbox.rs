@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    collections::VecDeque,
     io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll, ready},
@@ -19,15 +20,19 @@ use super::{
 };
 use crate::{
     message::body::{BodyError, SpliceBody},
-    support::socket::{
-        Socket,
-        pipe::{Pipe, Splice},
-    },
+    support::socket::pipe::{Pipe, Splice},
 };
 
 /// Body chunks up to this size are copied into the write buffer. Larger chunks are written without
 /// a copy.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
+/// The write buffer takes no more chunks once it has this size.
+const BUFFERED_BYTES_MAX: usize = 24 * 1024;
+/// No more chunks are collected for a write of this size. It is a little less than one read of a
+/// long body, so that the read buffer is free again before the next read.
+const COLLECTED_BYTES_MAX: usize = 60 * 1024;
+/// Enough slices for all uncopied chunks of a write, and the framing around them.
+const SLICES_MAX: usize = 2 * COLLECTED_BYTES_MAX.div_ceil(COPIED_BYTES_MAX) + 1;
 
 /// The reason why a message was not sent completely.
 #[derive(Debug, thiserror::Error)]
@@ -43,20 +48,27 @@ pub enum SendError {
     Length,
 }
 
+/// A chunk of the body that is written without a copy. It is never empty.
+#[derive(Debug)]
+struct UncopiedChunk {
+    /// The chunk is written before the byte of the write buffer at this offset.
+    offset: usize,
+    /// The beginning of the chunk, if it is in the kernel.
+    pipe: Pipe,
+    /// The rest of the chunk.
+    data: Bytes,
+}
+
 /// A message that is being sent.
 ///
 /// The socket is borrowed only during a write, because the body may read from the same socket.
 #[derive(Debug)]
 pub struct Outbox {
-    /// The data to write first, from `cursor` on: the head, framing, and copies of small chunks.
+    /// The write buffer, from `cursor` on: the head, framing, and copies of small chunks.
     out: Vec<u8>,
     cursor: usize,
-    /// The data to write next: a chunk that is in the kernel, or the beginning of `data`.
-    pipe: Pipe,
-    /// The data to write next: a chunk that was not copied.
-    data: Bytes,
-    /// The data to write last: the framing that follows `data`.
-    data_suffix: &'static [u8],
+    /// The chunks that belong between the bytes of `out`.
+    uncopied: VecDeque<UncopiedChunk>,
     framing: Framing,
     /// True if the body has ended.
     is_complete: bool,
@@ -79,9 +91,7 @@ impl Outbox {
         Self {
             out,
             cursor: 0,
-            pipe: Pipe::default(),
-            data: Bytes::new(),
-            data_suffix: b"",
+            uncopied: VecDeque::new(),
             framing,
             is_complete,
             error: None,
@@ -107,14 +117,14 @@ impl Outbox {
     }
 
     /// Queues a chunk of the body with its framing. The chunk is in `data` or in the pipe.
-    fn push(&mut self, data: Bytes) -> Result<(), SendError> {
-        if self.cursor > 0 {
+    fn push(&mut self, pipe: Pipe, data: Bytes) -> Result<(), SendError> {
+        if self.cursor > 0 && self.uncopied.is_empty() {
             // Removes written data. Otherwise the buffer would grow as long as new data arrives.
             self.out.drain(..self.cursor);
             self.cursor = 0;
         }
 
-        let length = self.pipe.len() + data.len();
+        let length = pipe.len() + data.len();
         match &mut self.framing {
             Framing::None => return Ok(()),
             Framing::Length(left) => {
@@ -126,18 +136,15 @@ impl Outbox {
             Framing::Close => {}
         }
 
-        let data_suffix: &[u8] = if self.framing == Framing::Chunked {
-            b"\r\n"
-        } else {
-            b""
-        };
-        // A small chunk is copied only if it can join other buffered data.
-        if !self.out.is_empty() && self.pipe.is_empty() && data.len() <= COPIED_BYTES_MAX {
+        if pipe.is_empty() && data.len() <= COPIED_BYTES_MAX {
             self.out.extend_from_slice(&data);
-            self.out.extend_from_slice(data_suffix);
         } else {
-            self.data = data;
-            self.data_suffix = data_suffix;
+            let offset = self.out.len();
+            self.uncopied
+                .push_back(UncopiedChunk { offset, pipe, data });
+        }
+        if self.framing == Framing::Chunked {
+            self.out.extend_from_slice(b"\r\n");
         }
         Ok(())
     }
@@ -146,8 +153,6 @@ impl Outbox {
     fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<(), SendError> {
         match self.framing {
             Framing::Length(1..) => return Err(SendError::Length),
-            // The end of the queued chunk, followed by the last chunk.
-            Framing::Chunked if self.has_uncopied_chunk() => self.data_suffix = b"\r\n0\r\n\r\n",
             Framing::Chunked => match trailers {
                 Some(trailers) => encode::trailers(&mut self.out, trailers),
                 None => self.out.extend_from_slice(LAST_CHUNK),
@@ -159,19 +164,27 @@ impl Outbox {
     }
 
     fn is_empty(&self) -> bool {
-        self.cursor == self.out.len() && !self.has_uncopied_chunk()
+        self.cursor == self.out.len() && self.uncopied.is_empty()
     }
 
-    fn has_uncopied_chunk(&self) -> bool {
-        !self.pipe.is_empty() || !self.data.is_empty() || !self.data_suffix.is_empty()
+    /// True if the last queued chunk is in the kernel.
+    fn has_pipe(&self) -> bool {
+        let last = self.uncopied.back();
+        last.is_some_and(|chunk| !chunk.pipe.is_empty())
     }
 
     /// True if the queued data must be written before the body is polled again.
     fn must_write(&self) -> bool {
-        let has_ended = self.is_complete || self.error.is_some();
-        let is_full = self.out.len() - self.cursor > COPIED_BYTES_MAX;
-        // New data would go to `out`, and so overtake an uncopied chunk.
-        has_ended || is_full || self.has_uncopied_chunk()
+        if self.is_complete || self.error.is_some() {
+            return true;
+        }
+        let buffered_bytes = self.out.len() - self.cursor;
+        let uncopied_bytes: usize = self.uncopied.iter().map(|chunk| chunk.data.len()).sum();
+        // Each uncopied chunk keeps a read buffer alive, so a slow receiver gets no more of them.
+        let is_blocked = self.is_waiting && uncopied_bytes > 0;
+        is_blocked
+            || buffered_bytes >= BUFFERED_BYTES_MAX
+            || buffered_bytes + uncopied_bytes >= COLLECTED_BYTES_MAX
     }
 
     /// Writes all available data.
@@ -182,14 +195,7 @@ impl Outbox {
     ) -> Poll<Result<(), SendError>> {
         let io = &mut *io.borrow_mut();
         while !self.is_empty() {
-            let written = self.poll_write_once(io, cx);
-            self.is_waiting = written.is_pending();
-
-            let count = ready!(written).map_err(SendError::Io)?;
-            if count == 0 {
-                return Poll::Ready(Err(SendError::Io(io::ErrorKind::WriteZero.into())));
-            }
-            self.written_bytes += count as u64;
+            ready!(self.poll_write_once(io, cx))?;
         }
 
         self.out.clear();
@@ -201,56 +207,108 @@ impl Outbox {
 
     /// Writes as much of the queued data as the socket takes in one call, and removes it from the
     /// queue.
-    fn poll_write_once(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_write_once(
+        &mut self,
+        io: &mut Io,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), SendError>> {
+        let written = if self.uncopied.is_empty() {
+            self.poll_write_buffer(io, cx)
+        } else {
+            self.poll_write_chunks(io, cx)
+        };
+        self.is_waiting = written.is_pending();
+
+        let count = ready!(written).map_err(SendError::Io)?;
+        if count == 0 {
+            return Poll::Ready(Err(SendError::Io(io::ErrorKind::WriteZero.into())));
+        }
+        self.written_bytes += count as u64;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes from the buffer, which has all queued data.
+    fn poll_write_buffer(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let buffered = &self.out[self.cursor..];
+        let count = if self.closes_connection && self.is_complete {
+            ready!(io.poll_write_last(cx, buffered))?
+        } else {
+            ready!(Pin::new(io).poll_write(cx, buffered))?
+        };
+        self.cursor += count;
+        Poll::Ready(Ok(count))
+    }
+
+    /// Writes the data that precedes the first pipe, or else the data in that pipe.
+    fn poll_write_chunks(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if let Io::Tcp(socket) = io {
-            self.pipe.fill_from_pages(&mut self.data);
-            if !self.pipe.is_empty() {
-                return self.poll_write_pipe(socket, cx);
+            for chunk in &mut self.uncopied {
+                chunk.pipe.fill_from_pages(&mut chunk.data);
+            }
+            let first = &mut self.uncopied[0];
+            if !first.pipe.is_empty() {
+                let preceding = &self.out[self.cursor..first.offset];
+                if !preceding.is_empty() {
+                    let count = ready!(socket.poll_write_more(cx, preceding))?;
+                    self.cursor += count;
+                    return Poll::Ready(Ok(count));
+                }
+                let count = ready!(socket.poll_drain_pipe(&mut first.pipe, cx))?;
+                if first.pipe.is_empty() && first.data.is_empty() {
+                    self.uncopied.pop_front();
+                }
+                return Poll::Ready(Ok(count));
             }
         }
 
-        let buffered = &self.out[self.cursor..];
-        let written = if self.has_uncopied_chunk() {
-            let slices = [
-                IoSlice::new(buffered),
-                IoSlice::new(&self.data),
-                IoSlice::new(self.data_suffix),
-            ];
-            let first_nonempty = slices.iter().take_while(|slice| slice.is_empty()).count();
-            Pin::new(io).poll_write_vectored(cx, &slices[first_nonempty..])
-        } else if self.closes_connection && self.is_complete {
-            io.poll_write_last(cx, buffered)
-        } else {
-            Pin::new(io).poll_write(cx, buffered)
+        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+        let filled = self.fill_slices(&mut slices);
+        let count = ready!(Pin::new(io).poll_write_vectored(cx, &slices[..filled]))?;
+        self.advance(count);
+        Poll::Ready(Ok(count))
+    }
+
+    /// Fills `slices` with the data that precedes the first pipe, and returns their number.
+    fn fill_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let mut filled = 0;
+        let mut add = |bytes: &'a [u8]| {
+            if !bytes.is_empty() && filled < slices.len() {
+                slices[filled] = IoSlice::new(bytes);
+                filled += 1;
+            }
         };
-        written.map_ok(|count| self.advance(count))
-    }
 
-    /// Writes the data that precedes the pipe, or else the data in the pipe.
-    fn poll_write_pipe(
-        &mut self,
-        socket: &mut Socket,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<usize>> {
-        let buffered = &self.out[self.cursor..];
-        if buffered.is_empty() {
-            return socket.poll_drain_pipe(&mut self.pipe, cx);
+        let mut start = self.cursor;
+        let mut end = self.out.len();
+        for chunk in &self.uncopied {
+            if !chunk.pipe.is_empty() {
+                end = chunk.offset;
+                break;
+            }
+            add(&self.out[start..chunk.offset]);
+            add(&chunk.data[..]);
+            start = chunk.offset;
         }
-        let written = socket.poll_write_more(cx, buffered);
-        written.map_ok(|count| self.advance(count))
+        add(&self.out[start..end]);
+        filled
     }
 
-    /// Removes `written` bytes from the data in memory, and returns their number.
-    fn advance(&mut self, written: usize) -> usize {
-        let mut count = written;
-        let from_out = count.min(self.out.len() - self.cursor);
-        self.cursor += from_out;
-        count -= from_out;
+    /// Removes `count` written bytes from the data that precedes the first pipe.
+    fn advance(&mut self, mut count: usize) {
+        while let Some(chunk) = self.uncopied.front_mut()
+            && count > chunk.offset - self.cursor
+        {
+            count -= chunk.offset - self.cursor;
+            self.cursor = chunk.offset;
 
-        let from_data = count.min(self.data.len());
-        self.data.advance(from_data);
-        self.data_suffix = &self.data_suffix[count - from_data..];
-        written
+            let from_chunk = count.min(chunk.data.len());
+            chunk.data.advance(from_chunk);
+            count -= from_chunk;
+            if chunk.data.is_empty() {
+                self.uncopied.pop_front();
+            }
+        }
+        self.cursor += count;
     }
 
     /// Sends the message to its end. When the body has no more data for the moment, the available
@@ -267,6 +325,10 @@ impl Outbox {
     {
         let is_plain = matches!(*io.borrow(), Io::Tcp(_));
         loop {
+            // A message holds a pipe only briefly. The framing after it joins the next write.
+            while self.has_pipe() {
+                ready!(self.poll_write_once(&mut io.borrow_mut(), cx))?;
+            }
             if self.must_write() {
                 ready!(self.poll_write(io, cx))?;
                 if let Some(error) = self.error.take() {
@@ -277,20 +339,17 @@ impl Outbox {
                 }
             }
 
-            let pipe = is_plain.then_some(&mut self.pipe);
-            let Poll::Ready(frame) = body.poll_spliced(pipe, cx) else {
+            let mut pipe = Pipe::default();
+            let Poll::Ready(frame) = body.poll_spliced(is_plain.then_some(&mut pipe), cx) else {
                 ready!(self.poll_write(io, cx))?;
                 return Poll::Pending;
             };
             match frame {
                 None => self.end(None)?,
-                Some(Err(error)) => {
-                    // A limit may have refused the data that is in the pipe.
-                    self.pipe = Pipe::default();
-                    self.error = Some(SendError::Body(error));
-                }
+                // A limit may have refused the data that is in the pipe, so it is dropped.
+                Some(Err(error)) => self.error = Some(SendError::Body(error)),
                 Some(Ok(frame)) => {
-                    self.push_frame(frame, accepts_trailers)?;
+                    self.push_frame(pipe, frame, accepts_trailers)?;
                     if !self.is_complete && body.is_end_stream() {
                         self.end(None)?;
                     }
@@ -301,9 +360,14 @@ impl Outbox {
 
     /// Queues a chunk, or ends the body with its trailers.
     #[inline]
-    fn push_frame(&mut self, frame: Frame<Bytes>, accepts_trailers: bool) -> Result<(), SendError> {
+    fn push_frame(
+        &mut self,
+        pipe: Pipe,
+        frame: Frame<Bytes>,
+        accepts_trailers: bool,
+    ) -> Result<(), SendError> {
         match frame.into_data() {
-            Ok(data) => self.push(data),
+            Ok(data) => self.push(pipe, data),
             Err(frame) if accepts_trailers => self.end(frame.trailers_ref()),
             Err(_) => self.end(None),
         }

@@ -93,6 +93,7 @@ async fn bodies_are_framed_correctly_with_any_buffer_size() {
         &[3, 0, 5],
         &[COPIED_BYTES_MAX],
         &[1, COPIED_BYTES_MAX + 1, 2],
+        &[9_000, 9_001, 3, 9_002],
     ] {
         let plain = vec![b'x'; lengths.iter().sum()];
         let mut chunked = Vec::new();
@@ -297,8 +298,28 @@ async fn a_head_is_written_together_with_available_data() {
             vec![piece(4), None, piece(5)],
             vec![head + 9, 15],
         ),
+        (
+            Framing::Length(16_384),
+            vec![piece(8_192), piece(8_192)],
+            vec![head + 16_384],
+        ),
+        (
+            Framing::Chunked,
+            vec![piece(16_384), piece(4), piece(16_384), trailers()],
+            vec![head + 16_392 + 9 + 16_392 + 13],
+        ),
+        (
+            Framing::Close,
+            vec![piece(9_000), None, piece(9_000)],
+            vec![head + 9_000, 9_000],
+        ),
+        (
+            Framing::Close,
+            std::iter::repeat_with(|| piece(16_384)).take(6).collect(),
+            vec![head + 4 * 16_384, 2 * 16_384],
+        ),
     ] {
-        let (near, _far) = tokio::io::duplex(64 * 1024);
+        let (near, _far) = tokio::io::duplex(128 * 1024);
         let writes = std::rc::Rc::<RefCell<Vec<usize>>>::default();
         let io = RefCell::new(Io::Layered(Box::new(Counting(near, writes.clone()))));
         let mut outbox = outbox(framing);
@@ -337,14 +358,32 @@ async fn written_bytes_are_freed_while_a_body_streams() {
 
 #[test]
 fn a_body_is_not_read_far_ahead_of_a_receiver_that_does_not_read() {
-    let (near, _far) = tokio::io::duplex(4);
-    let io = RefCell::new(Io::Layered(Box::new(near)));
-    let mut outbox = outbox(Framing::Close);
-    let mut body = TestBody(std::iter::repeat_with(|| piece(1024)).take(100).collect());
-    let mut cx = Context::from_waker(futures::task::noop_waker_ref());
-    for _ in 0..2 {
-        let sent = outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx);
-        assert!(sent.is_pending());
-        assert_eq!(body.0.len(), 92, "8 KiB are buffered");
+    for (length, pauses, want) in [(1024, false, 24), (16_384, false, 4), (16_384, true, 1)] {
+        let (near, _far) = tokio::io::duplex(4);
+        let io = RefCell::new(Io::Layered(Box::new(near)));
+        let mut outbox = outbox(Framing::Close);
+        let body = (0..100).flat_map(|_| [piece(length)].into_iter().chain(pauses.then_some(None)));
+        let mut body = TestBody(body.collect());
+        let mut cx = Context::from_waker(futures::task::noop_waker_ref());
+        for _ in 0..3 {
+            let sent = outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx);
+            assert!(sent.is_pending());
+        }
+        let taken = 100 - body.0.iter().flatten().count();
+        assert_eq!(taken, want, "{length}, {pauses}");
+    }
+}
+
+#[tokio::test]
+async fn chunks_keep_their_order_after_partial_writes() {
+    let chunks = [(b'a', 9_000), (b'b', 2), (b'c', 9_000), (b'd', 9_000)]
+        .map(|(byte, length)| vec![byte; length]);
+    for room in [1_000, 9_008, 64 * 1024] {
+        let body = chunks
+            .clone()
+            .map(|chunk| Some(Ok(Frame::data(Bytes::from(chunk)))));
+        let (out, result) = sent(Framing::Close, body, true, room).await;
+        result.unwrap();
+        assert!(out[HEAD.len()..] == chunks.concat(), "{room}");
     }
 }
