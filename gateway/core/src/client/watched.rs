@@ -12,12 +12,15 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{client::connection::Watch, support::socket::Socket};
+use crate::{
+    client::connection::Watch,
+    support::socket::{Socket, read_ahead::ReadAhead},
+};
 
 /// The socket of a client connection.
 #[derive(Debug)]
 pub struct Watched {
-    io: Socket,
+    io: ReadAhead<Socket>,
     watch: Rc<Watch>,
 }
 
@@ -25,13 +28,13 @@ impl Watched {
     /// Reports the writes on this socket to `watch`.
     pub fn new(stream: TcpStream, watch: Rc<Watch>) -> Self {
         Self {
-            io: Socket::new(stream),
+            io: ReadAhead::new(Socket::new(stream)),
             watch,
         }
     }
 
     pub(super) fn socket(&self) -> &Socket {
-        &self.io
+        self.io.stream()
     }
 }
 
@@ -77,6 +80,6 @@ impl AsyncWrite for Watched {
     /// Shuts down writing, and lingers if that is enabled. Discarded data is not decrypted.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { io, watch } = self.get_mut();
-        watch.linger.poll_close(io, cx)
+        watch.linger.poll_close(io.stream_mut(), cx)
     }
 }

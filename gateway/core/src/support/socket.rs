@@ -18,6 +18,7 @@
 //!   that never reads it is closed by the idle timeout, and not by the stall timeout.
 
 pub mod pipe;
+pub mod read_ahead;
 #[cfg(test)]
 mod tests;
 

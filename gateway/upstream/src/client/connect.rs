@@ -10,7 +10,7 @@ use gateway_core::{
         http2::Transport,
         reason::Reason,
     },
-    support::socket::{KEEPALIVE, Socket},
+    support::socket::{KEEPALIVE, Socket, read_ahead::ReadAhead},
     tls::unsupported::Unsupported,
 };
 use panics::Operation;
@@ -281,7 +281,7 @@ async fn open_raw(to: Destination<'_>) -> Result<Io, ConnectError> {
     let connector = TlsConnector::from(Arc::new(config));
     let name = name.ok_or(ConnectError::NoServerName)?;
     let stream = connector
-        .connect(name, stream)
+        .connect(name, ReadAhead::new(stream))
         .await
         .map_err(ConnectError::from_handshake)?;
     Ok(Io::Layered(Box::new(stream)))
@@ -417,7 +417,7 @@ async fn handshake(
         Offer::Http1 => &tls.http1,
         Offer::All => &tls.config,
     };
-    let connecting = TlsConnector::from(config.clone()).connect(name, stream);
+    let connecting = TlsConnector::from(config.clone()).connect(name, ReadAhead::new(stream));
     let stream = connecting.await.map_err(ConnectError::from_handshake)?;
 
     let (_, session) = stream.get_ref();
