@@ -65,7 +65,7 @@ impl From<&Op> for command::Op {
     fn from(op: &Op) -> Self {
         let (kind, name) = op.target();
         let (doc, created) = match op {
-            Op::Put { doc, .. } => (Some(bytes::Bytes::copy_from_slice(doc)), None),
+            Op::Put { doc, .. } => (Some(bytes::Bytes::from_owner(doc.clone())), None),
             Op::Delete { .. } => (None, None),
             Op::SetCreated { created, .. } => (None, Some(created.0)),
         };

@@ -103,7 +103,7 @@ pub fn encode_log_entry(
         kind,
         body: body.to_vec(),
     };
-    entry.encode().map_err(FuzzError::new)
+    entry.encode_after(&[]).map_err(FuzzError::new)
 }
 
 /// Decodes a stored log entry and encodes it again.
@@ -113,7 +113,7 @@ pub fn encode_log_entry(
 pub fn reencode_log_entry(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
     EntryV1::decode(bytes)
         .and_then(log::open)
-        .and_then(|entry| log::seal(&entry).encode())
+        .and_then(|entry| log::seal(&entry).encode_after(&[]))
         .map_err(FuzzError::new)
 }
 

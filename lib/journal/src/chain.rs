@@ -312,7 +312,12 @@ impl Chain {
                 at,
                 bytes: frame.len(),
             });
-            frames.extend_from_slice(&frame);
+            // A large entry comes alone, and revocations wait while it is copied.
+            if frames.is_empty() {
+                frames = frame;
+            } else {
+                frames.extend_from_slice(&frame);
+            }
         }
 
         let preallocation = (self.segment_bytes / PREALLOCATION_STEPS).max(1);

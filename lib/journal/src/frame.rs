@@ -34,9 +34,12 @@ pub fn seal(segment: u64, offset: u64, payload: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn encode(key: &[u8], payload: &[u8]) -> io::Result<Vec<u8>> {
-    let record = record::seal(key, payload);
-    let length = u32::try_from(record.len()).map_err(io::Error::other)?;
-    Ok([&length.to_le_bytes(), &record[..]].concat())
+    let record_bytes = record::HEAD_BYTES + payload.len();
+    let length = u32::try_from(record_bytes).map_err(io::Error::other)?;
+    let mut frame = Vec::with_capacity(LENGTH_BYTES + record_bytes);
+    frame.extend_from_slice(&length.to_le_bytes());
+    record::seal_into(&mut frame, key, payload);
+    Ok(frame)
 }
 
 /// Encodes the frame with this number in a stream.

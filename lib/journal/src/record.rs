@@ -6,7 +6,7 @@
 /// The format that this build writes.
 const FORMAT: u8 = 1;
 /// Bytes before the payload.
-const HEAD_BYTES: usize = 5;
+pub(crate) const HEAD_BYTES: usize = 5;
 
 /// Why a record can't be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,10 +36,15 @@ fn checksum(key: &[u8], payload: &[u8]) -> u32 {
 #[must_use]
 pub fn seal(key: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(HEAD_BYTES + payload.len());
-    record.push(FORMAT);
-    record.extend_from_slice(&checksum(key, payload).to_le_bytes());
-    record.extend_from_slice(payload);
+    seal_into(&mut record, key, payload);
     record
+}
+
+/// Appends the record with this key and payload to `output`.
+pub(crate) fn seal_into(output: &mut Vec<u8>, key: &[u8], payload: &[u8]) {
+    output.push(FORMAT);
+    output.extend_from_slice(&checksum(key, payload).to_le_bytes());
+    output.extend_from_slice(payload);
 }
 
 /// Returns the payload of the record with this key.

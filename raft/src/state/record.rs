@@ -94,11 +94,14 @@ fn envelope_format() -> impl bincode::config::Config {
 }
 
 impl EntryV1 {
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, BadRecord> {
-        let bytes =
-            bincode::serde::encode_to_vec(self, envelope_format()).map_err(BadRecord::payload)?;
+    /// Returns `prefix`, followed by the encoded entry.
+    pub(crate) fn encode_after(&self, prefix: &[u8]) -> Result<Vec<u8>, BadRecord> {
+        let mut bytes = Vec::with_capacity(prefix.len() + size_of::<Self>() + self.body.len());
+        bytes.extend_from_slice(prefix);
+        let length = bincode::serde::encode_into_std_write(self, &mut bytes, envelope_format())
+            .map_err(BadRecord::payload)?;
         // bincode applies its limit only when it decodes.
-        if bytes.len() > cluster_proto::MESSAGE_BYTES_MAX {
+        if length > cluster_proto::MESSAGE_BYTES_MAX {
             return Err(BadRecord::payload("the entry is too large"));
         }
         Ok(bytes)
@@ -173,7 +176,7 @@ mod tests {
                 kind,
                 body,
             };
-            prop_assert_eq!(EntryV1::decode(&entry.encode().unwrap()), Ok(entry));
+            prop_assert_eq!(EntryV1::decode(&entry.encode_after(&[]).unwrap()), Ok(entry));
         }
     }
 }

@@ -45,7 +45,7 @@ impl Record {
     /// Encodes the record. The first byte is its kind.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, BadRecord> {
         let (kind, body) = match self {
-            Self::Entry(entry) => (ENTRY, entry.encode()?),
+            Self::Entry(entry) => return entry.encode_after(&[ENTRY]),
             Self::Vote(vote) => (VOTE, vote.encode_to_vec()),
             Self::Truncated(last) => (TRUNCATED, Truncation { last: *last }.encode_to_vec()),
             Self::Purged(upto) => (PURGED, upto.encode_to_vec()),
