@@ -32,11 +32,12 @@ pub const SPLICED_BYTES_MIN: usize = 32 * 1024;
 /// Data in memory is copied up to this size. So the chunks of targets need no lock to tell that
 /// they are not in pages.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
-/// The capacity of a pipe. A larger one saves little more.
-const PIPE_BYTES: usize = 256 * 1024;
+/// The capacity of a pipe. It holds a whole chunk of a site, because each further `splice` ends in
+/// a short packet, and a small rest would be copied.
+const PIPE_BYTES: usize = 512 * 1024;
 /// The maximum number of pipes in a process. They take half of the default `pipe-user-pages-soft`,
 /// which all processes of a user share.
-const PIPES_MAX: usize = 128;
+const PIPES_MAX: usize = 64;
 /// There is at most one pipe for this many descriptors of the data plane.
 const DESCRIPTORS_PER_PIPE: usize = 64;
 /// The maximum number of empty pipes that a thread keeps.
@@ -250,6 +251,7 @@ impl Splice for TcpStream {
 mod tests {
     use std::future::poll_fn;
 
+    use model::files::CHUNK_BYTES;
     use rustix::net::{SendFlags, send};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
@@ -257,6 +259,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::support::pages;
 
     async fn connection() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -296,6 +299,16 @@ mod tests {
             assert_eq!(drain(pipe_with_text(text).await).await, text);
             assert_eq!(OPEN_PIPES.get(), 1);
         }
+    }
+
+    #[test]
+    fn a_pipe_takes_a_whole_chunk_of_a_site() {
+        enable(1, RawFd::MAX, |_| ());
+        let chunk = vec![7; CHUNK_BYTES];
+        let mut data = pages::copy(&[&chunk[..]]).unwrap();
+        let mut pipe = Pipe::default();
+        pipe.fill_from_pages(&mut data);
+        assert_eq!(pipe.len(), CHUNK_BYTES);
     }
 
     #[test]
