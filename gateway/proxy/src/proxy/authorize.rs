@@ -119,11 +119,14 @@ impl Flow<'_> {
             &mut self.hooks,
         );
         exchange.remaining = &remaining;
-        exchange.caller = start.caller.map(|caller| *caller);
+        if let Some(caller) = start.caller {
+            exchange.caller = Some(*caller);
+        }
         exchange.received = remaining.received.as_deref();
 
         let is_in_maintenance = start.is_in_maintenance;
-        let policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange)
+        // The iterator is large, so the future below only borrows it.
+        let mut policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange)
             .filter(move |policy| {
                 !is_in_maintenance
                     || policy.is_none_or(|policy| policy.stage <= LAST_STAGE_IN_MAINTENANCE)
@@ -131,7 +134,7 @@ impl Flow<'_> {
         let deadlines = &self.services.deadlines;
         let outcome = run_policies(
             deadlines,
-            policies,
+            &mut policies,
             &mut exchange,
             |policy, decided, exchange| {
                 record_decision(&mut self.ending, self.compiled, policy.name(), decided);

@@ -11,6 +11,9 @@ use policy::{
     CONSUMER_HEADER, Declaration, Dependence, credential_source::CredentialSource,
     notes::PersonalChanges,
 };
+use smallvec::SmallVec;
+
+static X_CONSUMER: HeaderName = HeaderName::from_static(CONSUMER_HEADER);
 
 /// The request headers that routing has examined, also for routes that have not matched. With other
 /// values, the same URL can have another route.
@@ -100,13 +103,14 @@ pub(super) fn describe<B>(
         return;
     }
 
-    for policy in compiled.declarations(matched) {
+    let declarations: SmallVec<&Declaration, 8> = compiled.declarations(matched).collect();
+    for policy in &declarations {
         for name in &policy.varies_by {
             vary::add(headers, name);
         }
     }
 
-    let by_policies = policy_dependence(compiled, matched);
+    let by_policies = policy_dependence(compiled, matched, &declarations);
     let by_route = route.dependence();
     // Only an explicit `public` says that all callers get the same response.
     let is_per_caller = !is_public || by_policies.max(by_route) != Dependence::None;
@@ -114,21 +118,27 @@ pub(super) fn describe<B>(
     let is_per_request =
         by_policies == Dependence::Request || (by_route == Dependence::Request && !is_public);
     let is_personalised = is_per_caller && changes.is_some();
-    if is_per_request || is_personalised || varies_by_computed(compiled, matched, changes, headers)
+    if is_per_request
+        || is_personalised
+        || varies_by_computed(matched, &declarations, changes, headers)
     {
         make_private(response);
         return;
     }
 
     if is_per_caller {
-        for policy in compiled.declarations(matched) {
+        for policy in &declarations {
             vary_by_credentials(policy, headers);
         }
     }
 }
 
 /// Returns the strongest dependence among the policies of a route and of its steps.
-fn policy_dependence(compiled: &CompiledConfig, matched: Matched<'_>) -> Dependence {
+fn policy_dependence(
+    compiled: &CompiledConfig,
+    matched: Matched<'_>,
+    declarations: &[&Declaration],
+) -> Dependence {
     let step_dependences = matched
         .route
         .steps()
@@ -141,8 +151,8 @@ fn policy_dependence(compiled: &CompiledConfig, matched: Matched<'_>) -> Depende
                 .declaration()
                 .assumed_dependence()
         });
-    compiled
-        .declarations(matched)
+    declarations
+        .iter()
         .map(|policy| policy.dependence)
         .chain(step_dependences)
         .max()
@@ -151,19 +161,19 @@ fn policy_dependence(compiled: &CompiledConfig, matched: Matched<'_>) -> Depende
 
 /// True if `Vary` names a request header that the gateway computes. Outer caches never see it.
 fn varies_by_computed(
-    compiled: &CompiledConfig,
     matched: Matched<'_>,
+    declarations: &[&Declaration],
     changes: Option<&PersonalChanges>,
     headers: &HeaderMap,
 ) -> bool {
     let varies_by = |name: &HeaderName| vary::contains(headers, name);
     let route_changes = &matched.route.request;
-    let mut identity_headers = compiled
-        .declarations(matched)
+    let mut identity_headers = declarations
+        .iter()
         .flat_map(|declaration| &declaration.identity_headers);
 
     changes.is_some_and(|changes| changes.headers.iter().any(varies_by))
-        || varies_by(&HeaderName::from_static(CONSUMER_HEADER))
+        || varies_by(&X_CONSUMER)
         || (route_changes.is_personal() && route_changes.written().any(varies_by))
         || identity_headers.any(varies_by)
 }
