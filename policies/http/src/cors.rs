@@ -36,7 +36,7 @@ const TRUE: HeaderValue = HeaderValue::from_static("true");
 const DEFAULT_METHODS: HeaderValue = HeaderValue::from_static("PUT, PATCH, DELETE");
 
 /// The CORS response headers. The target's are removed, because the policy decides.
-const CORS_HEADERS: [HeaderName; 6] = [
+static CORS_HEADERS: [HeaderName; 6] = [
     header::ACCESS_CONTROL_ALLOW_ORIGIN,
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     header::ACCESS_CONTROL_EXPOSE_HEADERS,
@@ -46,7 +46,7 @@ const CORS_HEADERS: [HeaderName; 6] = [
 ];
 
 /// The headers with which the gateway explains its errors. They are exposed if a response has them.
-const GATEWAY_HEADERS: [HeaderName; 6] = [
+static GATEWAY_HEADERS: [HeaderName; 6] = [
     header::RETRY_AFTER,
     header::WWW_AUTHENTICATE,
     X_REQUEST_ID,
@@ -313,7 +313,8 @@ impl Policy for Cors {
         let mut policy_headers = Vec::new();
         if allowed_origin.is_some() && !is_preflight {
             exchange.remaining.for_each_declaration(&mut |policy| {
-                policy_headers.extend_from_slice(&policy.response_headers)
+                let names = policy.response_headers.iter();
+                policy_headers.extend(names.filter(|name| is_exposable(name)).cloned());
             });
         }
 
@@ -362,15 +363,18 @@ struct AddCorsHeaders {
     /// The request's origin, if it is permitted.
     origin: Option<HeaderValue>,
     preflight: Option<Preflight>,
-    /// The response headers that the policies of the route write.
+    /// The exposable response headers that the policies of the route write.
     policy_headers: Vec<HeaderName>,
 }
 
 impl ResponseHook for AddCorsHeaders {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
         let headers = response.headers_mut();
-        for name in CORS_HEADERS {
-            headers.remove(name);
+        // Few targets send any, and one pass over all names is faster than the look-ups.
+        if headers.keys().any(|name| CORS_HEADERS.contains(name)) {
+            for name in &CORS_HEADERS {
+                headers.remove(name);
+            }
         }
 
         let Self {
@@ -407,13 +411,18 @@ impl ResponseHook for AddCorsHeaders {
     }
 }
 
+/// False for the CORS headers, which are meant for the browser, and for `Set-Cookie`, which pages
+/// can never read.
+fn is_exposable(name: &HeaderName) -> bool {
+    !CORS_HEADERS.contains(name) && name != header::SET_COOKIE
+}
+
 /// Lets pages read the headers that the gateway has added, and the `names` that policies write.
 fn expose_generated_headers(response: &mut HeaderMap, mut names: Vec<HeaderName>) {
-    // The CORS headers are meant for the browser, and pages can never read `Set-Cookie`.
-    names.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
-    for name in GATEWAY_HEADERS {
-        if response.contains_key(&name) {
-            names.push(name);
+    for name in &GATEWAY_HEADERS {
+        // A look-up would hash the name, which takes longer.
+        if response.keys().any(|present| present == name) {
+            names.push(name.clone());
         }
     }
     extend_list(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, &names);
@@ -481,6 +490,10 @@ impl CorsSettings {
 
 /// Adds names to a response header that lists header names.
 fn extend_list(response: &mut HeaderMap, list: HeaderName, added: &[HeaderName]) {
+    if added.is_empty() {
+        return;
+    }
+
     let current = response.get(&list).and_then(|value| value.to_str().ok());
     let mut names: Vec<&str> = current
         .into_iter()
