@@ -7,11 +7,15 @@
 //! A task acts for the cluster only while `leading_term` returns a term, which needs a quorum. Only
 //! the export of the audit log continues without a quorum, because it changes nothing.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// Periodic tasks wake together, at multiples of this time. Waking a thread costs more than most of
+/// their rounds.
+const TICK: Duration = Duration::from_millis(200);
 
 /// Owns tasks, and waits for them when it stops. A panic in a task aborts the process, unless the
 /// task is [`restarted`].
@@ -63,8 +67,24 @@ where
     panics::restart(move || start(handles.clone()))
 }
 
-/// Runs `round` now, and again each time that `interval` has passed since its end. A round gets
-/// the state that the previous one has returned.
+/// Sleeps until the last [`TICK`] within `interval`, so it may return up to one tick early. Use it
+/// for polling, and not where a minimum time matters.
+pub(crate) async fn sleep_to_tick(interval: Duration) {
+    static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let first_tick = *FIRST_TICK;
+    sleep_until(last_tick_within(interval, Instant::now(), first_tick)).await;
+}
+
+/// Returns the last tick within `interval` after `now`, or the end of an interval without a tick.
+fn last_tick_within(interval: Duration, now: Instant, first_tick: Instant) -> Instant {
+    let end = now + interval;
+    let excess_ns = (end - first_tick).as_nanos() % TICK.as_nanos();
+    let excess = Duration::from_nanos(u64::try_from(excess_ns).unwrap_or_default());
+    if excess < interval { end - excess } else { end }
+}
+
+/// Runs `round` now, and again each time that [about](sleep_to_tick) `interval` has passed since
+/// its end. A round gets the state that the previous one has returned.
 pub(crate) async fn every<S, F>(interval: impl Fn() -> Duration, round: impl Fn(S) -> F)
 where
     S: Default,
@@ -73,7 +93,7 @@ where
     let mut state = S::default();
     loop {
         state = Box::pin(round(state)).await;
-        sleep(interval()).await;
+        sleep_to_tick(interval()).await;
     }
 }
 
@@ -98,7 +118,7 @@ pub(crate) async fn while_leader<S, F>(
         if term.is_some() {
             state = Box::pin(round(state)).await;
         }
-        sleep(interval()).await;
+        sleep_to_tick(interval()).await;
     }
 }
 
@@ -112,9 +132,29 @@ mod tests {
         },
     };
 
+    use tokio::time::sleep;
+
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn periodic_tasks_share_ticks_and_never_wake_late() {
+        let first_tick = Instant::now();
+        let at = |ms| first_tick + Duration::from_millis(ms);
+        for (interval_ms, now_ms, due_ms) in [
+            (1_000, 0, 1_000),
+            (1_000, 199, 1_000),
+            (500, 601, 1_000),
+            (200, 801, 1_000),
+            (200, 1_000, 1_200),
+            (50, 1_000, 1_050),
+        ] {
+            let interval = Duration::from_millis(interval_ms);
+            let due = last_tick_within(interval, at(now_ms), first_tick);
+            assert_eq!(due, at(due_ms), "{interval_ms} ms from {now_ms}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_keeps_its_state_only_while_it_leads_without_a_break() {

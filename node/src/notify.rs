@@ -36,6 +36,7 @@ use self::{
     tracker::{Observation, Subscriber, Tracker},
 };
 use crate::{
+    background::sleep_to_tick,
     cluster::{
         handle::{self, ClusterHandle},
         queries::{PeerQuery, Responders},
@@ -199,7 +200,7 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, cluster: Arc<C
             // There is no webhook, or this node is leaving.
             sender.tracker = Tracker::default();
             sender.notifier.doctor.webhooks.clear();
-            tokio::time::sleep_until(started_at + IDLE_INTERVAL).await;
+            sleep_to_tick(IDLE_INTERVAL).await;
         }
     }
 }
@@ -208,7 +209,7 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, cluster: Arc<C
 pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     let mut written = Ledger::default();
     loop {
-        tokio::time::sleep(STORE_INTERVAL).await;
+        sleep_to_tick(STORE_INTERVAL).await;
         let ledger = notifier.ledger.lock().clone();
         let is_stored = FILE.update_json(&node.data, ledger, &mut written).await;
         if !is_stored {

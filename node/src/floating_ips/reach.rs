@@ -48,6 +48,7 @@ use tokio::net::TcpStream;
 
 use super::connections::answering_peers;
 use crate::{
+    background::sleep_to_tick,
     cluster::{
         handle::ClusterHandle,
         queries::{PeerQuery, Responders},
@@ -159,7 +160,7 @@ pub(crate) async fn watch(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     // The upstreams that this node could not reach while a peer was ahead.
     let mut unreached = Vec::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        sleep_to_tick(INTERVAL).await;
         let peers = choose_peers(&node);
         let names = if peers.is_empty() {
             Vec::new()

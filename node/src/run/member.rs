@@ -22,7 +22,7 @@ use super::Runner;
 use crate::{
     acme, admin,
     auth_failures::PEER_PORT,
-    background::{Tasks, restarted},
+    background::{Tasks, restarted, sleep_to_tick},
     backup::schedule::Scheduler,
     cluster::{
         address,
@@ -485,17 +485,16 @@ async fn write_backups(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
 
 /// Announces the state of the node at intervals, and after each installed revision.
 async fn announce(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
-    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     let mut installed = node.installed.clone();
     loop {
+        node.announce(&cluster);
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = sleep_to_tick(ANNOUNCE_INTERVAL) => {}
             changed = installed.changed() => {
                 if changed.is_err() {
                     return;
                 }
             }
         }
-        node.announce(&cluster);
     }
 }

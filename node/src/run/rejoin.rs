@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Runner;
 use crate::{
+    background::sleep_to_tick,
     cluster::{
         counters::snapshots,
         handle::{self, ClusterHandle},
@@ -75,7 +76,7 @@ impl Runner {
             return;
         };
         while !cluster.consensus.was_removed_itself() {
-            sleep(INTERVAL).await;
+            sleep_to_tick(INTERVAL).await;
         }
 
         let was_removed_while_off =

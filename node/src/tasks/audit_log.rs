@@ -17,7 +17,7 @@ use model::cluster::ClusterChange;
 use raft::{Consensus, History, Role};
 use tokio::sync::watch;
 
-use crate::cluster::handle::ClusterHandle;
+use crate::{background::sleep_to_tick, cluster::handle::ClusterHandle};
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -34,7 +34,7 @@ pub(crate) async fn publish(
     delivered: watch::Sender<AuditPositions>,
 ) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        sleep_to_tick(INTERVAL).await;
         let history = history_if_leader(&cluster.consensus).unwrap_or_default();
         let positions = history.delivered();
         // Forgetting a sink is no progress, so it wakes no receiver.

@@ -19,9 +19,12 @@ use prometheus::{GaugeVec, Opts};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
-use crate::cluster::{
-    clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
-    handle::{ClusterHandle, others},
+use crate::{
+    background::sleep_to_tick,
+    cluster::{
+        clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
+        handle::{ClusterHandle, others},
+    },
 };
 
 /// How often the system clock is checked for a jump.
@@ -196,7 +199,7 @@ fn suspended_time() -> Duration {
 /// Returns once the system clock is no longer `ahead_ms` ahead of the time of this process.
 async fn wait_for_jump(ahead_ms: i64) {
     loop {
-        tokio::time::sleep(TICK).await;
+        sleep_to_tick(TICK).await;
         if system_clock_ahead_ms().abs_diff(ahead_ms) > OFFSET_MAX_MS {
             return;
         }

@@ -12,6 +12,7 @@ use raft::Consensus;
 use tokio::sync::watch;
 
 use super::quotas::removal::LEASE;
+use crate::background::sleep_to_tick;
 
 /// The time between two confirmations: a fraction of the lowest maximum age that a policy can set.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +85,7 @@ pub(crate) async fn follow_removal(
         // A node that has missed its removal learns of it from the other members instead.
         tokio::select! {
             Ok(()) = cluster.changed() => {}
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = sleep_to_tick(INTERVAL) => {}
         }
     }
 }

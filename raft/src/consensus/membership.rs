@@ -37,7 +37,7 @@ use crate::{
     state::types::{Command, Membership, PeerNode, Request, Types},
 };
 
-/// How often the membership is compared with the list of nodes, if nothing has changed.
+/// How often the leader compares the membership with the list of nodes, if nothing has changed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one step. A failed step is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ pub(crate) async fn reconcile(consensus: Consensus) {
         tokio::select! {
             biased;
             changed = cluster.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = until_plan_is_due(&consensus) => {}
         }
 
         let Some(step) = update_plan(&consensus, &mut tracker) else {
@@ -99,6 +99,25 @@ pub(crate) async fn reconcile(consensus: Consensus) {
         let running = tokio::time::timeout(STEP_TIMEOUT, Box::pin(run_step(&consensus, step)));
         if let Err(error) = running.await.unwrap_or_else(|_| Err("timed out".into())) {
             tracing::warn!(%error, "a change of the Raft membership failed; it is tried again");
+        }
+    }
+}
+
+/// Waits for [`INTERVAL`], and then until this node is the leader. A former leader does not wait
+/// for that before it has withdrawn its dismissals.
+async fn until_plan_is_due(consensus: &Consensus) {
+    tokio::time::sleep(INTERVAL).await;
+    if !consensus.inner.dismissed.borrow().is_empty() {
+        return;
+    }
+
+    // Unlike the other metrics, these don't change with each heartbeat.
+    let mut metrics = consensus.inner.raft.server_metrics();
+    let me = consensus.identity().node_id.0;
+    loop {
+        let leader = metrics.borrow_watched().current_leader;
+        if leader == Some(me) || WatchReceiver::changed(&mut metrics).await.is_err() {
+            return;
         }
     }
 }

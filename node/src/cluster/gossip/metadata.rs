@@ -18,13 +18,14 @@ use chitchat::{
 };
 use model::{Name, NodeId, Revision};
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::MissedTickBehavior};
+use tokio::sync::watch;
 
 use super::{
     address::virtual_address,
     content::{self, FACT_BYTES_MAX, FACTS, FORGET_AFTER, Start},
     transport::{GossipSocket, Messages, SealedTransport},
 };
+use crate::background::sleep_to_tick;
 
 /// The time between chitchat's own rounds, each with three members. They only repair losses.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,11 +129,9 @@ impl Exchange {
     /// At intervals, passes this node's metadata to chitchat, copies the metadata of the other
     /// members, and starts a round with each member that is out of date. Never returns.
     async fn sync_metadata<R>(&mut self) -> R {
-        let mut ticks = tokio::time::interval(COPY_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let shared = self.handle.chitchat();
         loop {
-            ticks.tick().await;
+            sleep_to_tick(COPY_INTERVAL).await;
             let mut chitchat = shared.lock().await;
             let has_news = self.announcements.has_changed().unwrap_or(false);
             if has_news {
