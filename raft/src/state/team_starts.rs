@@ -15,7 +15,7 @@
 //! platform's `usage` keeps the earlier counts, and `usage reset` skips them. A team that was
 //! created below feature level 4 sees all requests with its prefix, and continues their counts.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use model::{
     Config, Kind, Name, Op,
@@ -72,14 +72,20 @@ impl State {
     }
 
     /// Marks the keys that a node has reported before it knew of their present team.
-    pub(super) fn with_former_usage_marked(&self, report: &[QuotaUsage]) -> Vec<QuotaUsage> {
-        let mut report = report.to_vec();
-        for used in &mut report {
+    pub(super) fn with_former_usage_marked<'r>(
+        &self,
+        report: &'r [QuotaUsage],
+    ) -> Cow<'r, [QuotaUsage]> {
+        let mut marked = Cow::Borrowed(report);
+        if self.config.teams.is_empty() {
+            return marked;
+        }
+        for (index, used) in report.iter().enumerate() {
             if self.is_older_than_team(used) {
-                used.mark_as_former();
+                marked.to_mut()[index].mark_as_former();
             }
         }
-        report
+        marked
     }
 
     fn is_older_than_team(&self, used: &QuotaUsage) -> bool {

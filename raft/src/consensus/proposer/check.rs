@@ -217,15 +217,15 @@ fn recorded_outcome(
 ) -> Option<Result<Response, Error>> {
     let (key, fingerprint) = match proposal {
         Proposal::Request(request) => (
-            &request.idempotency_key,
+            request.idempotency_key.as_deref()?,
             outcomes::fingerprint(&request.command),
         ),
         Proposal::Edit(edit) => (
-            &edit.idempotency_key,
+            edit.idempotency_key.as_deref()?,
             outcomes::fingerprint_of_ops(&edit.ops),
         ),
     };
-    state_machine.outcome(key.as_deref()?, fingerprint)
+    state_machine.outcome(key, fingerprint)
 }
 
 /// Runs the check of a change.
