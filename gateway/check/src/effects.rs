@@ -168,7 +168,9 @@ impl<'s> Report<'s> {
             };
 
             report.sampled_weight += request.weight();
-            likeliest.with_head(|head| report.add_mismatch(configs, head, request));
+            if report.mismatches.is_some() {
+                likeliest.with_head(|head| report.add_mismatch(configs, head, request));
+            }
             for variant in &variants {
                 variant.with_head(|head| report.compare(configs, views, head, request, is_certain));
             }
@@ -188,8 +190,7 @@ impl<'s> Report<'s> {
         head: &Head<'_>,
         request: &RecentRequest,
     ) {
-        if self.mismatches.is_some()
-            && self.is_shown(configs.map(|config| config.matched(head)))
+        if self.is_shown(configs.map(|config| config.matched(head)))
             && let Some(mismatches) = &mut self.mismatches
         {
             mismatches.add(head, request);

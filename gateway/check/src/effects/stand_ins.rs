@@ -56,10 +56,16 @@ impl<'c> StandIns<'c> {
 
         let served_by = self.served_by;
         let versions = self.versions;
-        let filled = self
+        let mut filled = self
             .values_for(&names, request.route())
             .iter()
-            .filter_map(|values| request.with_values(&values.headers, &values.query));
+            .filter_map(|values| request.with_values(&values.headers, &values.query))
+            .peekable();
+        // The usual case: no route has a condition for these names.
+        if filled.peek().is_none() {
+            return vec![unchanged];
+        }
+
         let mut by_routes = BTreeMap::new();
         for variant in filled.map(Cow::Owned).chain([unchanged.clone()]) {
             if route_in(served_by, &variant).as_ref() == request.route() {
@@ -97,7 +103,10 @@ impl<'c> StandIns<'c> {
             if own.contains(&Match::default()) {
                 all.extend_from_slice(changed);
             }
-            own.iter().chain(&all).filter_map(meet_conditions).collect()
+            let values = own.iter().chain(&all).filter_map(meet_conditions);
+            values
+                .filter(|values| !values.headers.is_empty() || !values.query.is_empty())
+                .collect()
         })
     }
 }
