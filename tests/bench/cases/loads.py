@@ -18,7 +18,7 @@ import statistics
 from pathlib import Path
 
 from harness.load import add_comparison_options, run_rounds
-from harness.nodes import Node, create_certificate, start_node
+from harness.nodes import Node, create_certificate, start_node, wait_until_idle
 from harness.processes import scope
 from harness.sizes import size
 from loads import operations, servers, traffic
@@ -28,6 +28,9 @@ from loads.table import Row, print_worst_first, report_progress
 # Each call of an operation gets another number.
 NUMBERS = itertools.count()
 CALLS_PER_ROUND = size(3, 1)
+# A snapshot may follow a change that costs this much. It is no cost of the requests.
+LARGE_CHANGE_US = 200_000
+SNAPSHOT_DELAY_S = 3
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -66,7 +69,10 @@ def data_plane(options: argparse.Namespace) -> None:
     for load in loads:
         with scope():
             gateway = gateways[load.node_options]
+            before_us = gateway.process.cpu_us()
             servers.configure_gateway(gateway, load, origin)
+            if gateway.process.cpu_us() - before_us > LARGE_CHANGE_US:
+                wait_until_idle(gateway.process, quiet_s=SNAPSHOT_DELAY_S)
             if load.haproxy:
                 peers = [servers.start_haproxy(Path(shutil.which("haproxy")), load, origin)]
             else:

@@ -8,7 +8,17 @@ import time
 
 from harness import network
 from harness.client import TIMEOUT_S, Client, encode_request
-from harness.nodes import ONE_WORKER, Node, find_leader, form_cluster, route, start_cluster, start_node, upstream
+from harness.nodes import (
+    ONE_WORKER,
+    Node,
+    find_leader,
+    form_cluster,
+    route,
+    start_cluster,
+    start_node,
+    upstream,
+    wait_until_idle,
+)
 from harness.processes import check, enter, scope, temporary_file, until
 from harness.report import print_heading, print_row, show
 from harness.sizes import add_size, size
@@ -165,16 +175,6 @@ def apply(node, document):
     node.gwctl("apply", "-f", document, "--wait", "all")
 
 
-def wait_until_idle(nodes):
-    """Waits for the work that follows a change or a start, such as writing the store."""
-    def is_idle():
-        before = [node.cpu_us() for node in nodes]
-        time.sleep(1)
-        return all(node.cpu_us() - old < 150_000 for node, old in zip(nodes, before))
-
-    until(size(is_idle, lambda: True))
-
-
 def changes(options):
     nodes = start_cluster()
     leader = find_leader(nodes)
@@ -186,12 +186,12 @@ def changes(options):
         start, before = time.monotonic(), [node.cpu_us() for node in nodes]
         apply(nodes[receiver], document)
         seconds = time.monotonic() - start
-        wait_until_idle(nodes)
+        wait_until_idle(*nodes)
         rows[what] = seconds, [node.cpu_us() - old for node, old in zip(nodes, before)]
     revision = leader.call("GET", "/v1/cluster")["revision"]
     nodes[2].restart()
     until(lambda: nodes[2].metric("config_installed_revision") >= revision)
-    wait_until_idle(nodes[2:])
+    wait_until_idle(*nodes[2:])
     restart = nodes[2].cpu_us()
     print_heading(f"{options.routes:,} routes", "time", "CPU of the leader", "of follower 1", "of follower 2")
     for what, (seconds, cpus) in rows.items():

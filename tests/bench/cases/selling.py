@@ -14,7 +14,7 @@ from pathlib import Path
 
 from harness import sizes
 from harness.client import encode_request
-from harness.nodes import Node, route, start_node, time_until_refused
+from harness.nodes import Node, route, start_node, time_until_refused, wait_until_idle
 from harness.processes import check, repeating, temporary_file, until
 from harness.report import print_heading, print_row, show, show_times, summarize, time_ms
 from harness.sizes import add_size, size
@@ -81,17 +81,6 @@ def start_with_requests(count: int) -> Node:
         check(response.status == 200, f"{name_of(number)} got {response.status}")
     until(lambda: node.call("GET", "/v1/traffic?since=1h")["total"]["requests"] == count)
     return node
-
-
-def wait_until_idle(node: Node) -> None:
-    """Waits until the node has ended its work in the background, such as storing a change."""
-    def is_idle() -> bool:
-        before_us = node.cpu_us()
-        time.sleep(1)
-        return node.cpu_us() - before_us < 100_000
-
-    if not sizes.is_smoke:
-        until(is_idle)
 
 
 def measure_cpu_ms(node: Node, action: Callable[..., object], *arguments: object) -> float:

@@ -6,7 +6,7 @@ import signal
 import time
 from pathlib import Path
 
-from . import ROOT
+from . import ROOT, sizes
 from .client import Client
 from .processes import Process, free_port, run, temporary_path, until
 
@@ -172,3 +172,14 @@ def many_routes(count, name="r"):
     """Returns routes to the upstream `origin`, with ten prefixes for each host."""
     return {f"{name}{n}": {"hosts": [f"{name}{n // 10}.test"], "match": [{"path": {"prefix": f"/p{n % 10}"}}],
                            "upstream": "origin"} for n in range(count)}
+
+
+def wait_until_idle(*nodes: Node, quiet_s: float = 1) -> None:
+    """Waits for the work that follows a change or a start, such as writing the store."""
+    def is_idle() -> bool:
+        before_us = [node.cpu_us() for node in nodes]
+        time.sleep(quiet_s)
+        return all(node.cpu_us() - old_us < 150_000 for node, old_us in zip(nodes, before_us, strict=True))
+
+    if not sizes.is_smoke:
+        until(is_idle)
