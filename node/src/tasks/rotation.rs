@@ -25,14 +25,14 @@ use crate::{
     tokens,
 };
 
-/// How often the leader looks for keys to rotate. It also looks after each policy change.
+/// How often the leader looks for keys to rotate. It also looks when a policy with keys changes.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The author of the changes in the audit log.
 const AUTHOR: &str = "rotation";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rotates due keys every [`INTERVAL`] and after each policy change. Never returns.
+/// Rotates due keys every [`INTERVAL`] and when a policy with keys changes. Never returns.
 pub(crate) async fn rotate_periodically(
     cluster: Arc<ClusterHandle>,
     catalog: Catalog,
@@ -46,10 +46,40 @@ pub(crate) async fn rotate_periodically(
             rotate_due(&cluster.consensus, &catalog, &config, is_time_confirmed).await;
         }
 
-        // The member keeps the sender alive, so only a change or the timeout ends this wait.
-        let policies_changed = configs.wait_for(|newest| !newest.policies.ptr_eq(&config.policies));
-        let _ = tokio::time::timeout(INTERVAL, policies_changed).await;
+        let changed = wait_for_policy_with_keys(&mut configs, &catalog, config);
+        let _ = tokio::time::timeout(INTERVAL, changed).await;
     }
+}
+
+/// Waits until a policy that has or needs keys differs from the config `seen`.
+async fn wait_for_policy_with_keys(
+    configs: &mut watch::Receiver<Arc<Config>>,
+    catalog: &Catalog,
+    mut seen: Arc<Config>,
+) {
+    // The member keeps the sender alive, so only a change ends this wait.
+    while configs.changed().await.is_ok() {
+        let newest = configs.borrow_and_update().clone();
+        if changes_policy_with_keys(catalog, &seen, &newest) {
+            return;
+        }
+        seen = newest;
+    }
+}
+
+/// True if a policy that differs between the configs has or needs keys. It parses no other policy.
+fn changes_policy_with_keys(catalog: &Catalog, old: &Config, new: &Config) -> bool {
+    let has_key = |name: &Name| {
+        let mut keys = new.rotating_keys.values();
+        keys.any(|key| key.spec.policy == *name)
+    };
+    let needs_key = |name: &Name| {
+        let entry = new.policies.get(name);
+        let declared = entry.and_then(|entry| catalog.credentials(name, &entry.spec));
+        declared.is_some_and(|declared| declared.rotating_keys.is_some())
+    };
+    let mut changed = old.policies.diff(&new.policies).map(|diff| diff.name());
+    changed.any(|name| has_key(name) || needs_key(name))
 }
 
 /// Creates and deletes the keys that are due. After a failure, the next round tries again.
@@ -260,6 +290,32 @@ mod tests {
     use model::Change;
 
     use super::*;
+
+    #[test]
+    fn only_a_policy_with_keys_starts_a_round() {
+        let catalog = policies_standard::standard();
+        let put = |name: &str, text: &str| Op::Put {
+            kind: Kind::Policy,
+            name: Name::new(name).unwrap(),
+            doc: text.as_bytes().into(),
+        };
+        let starts_round = |config: &Config, op: Op| {
+            changes_policy_with_keys(&catalog, config, &config.with_ops(&[op]))
+        };
+        let issuer = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#;
+        let other = r#"{"type":"api-key","allow":"all"}"#;
+        assert!(starts_round(&Config::default(), put("tokens", issuer)));
+
+        let config = Config::default().with_ops(&[put("tokens", issuer)]);
+        let config = config.with_ops(&rotate(&catalog, &config, |_| true, true));
+        assert!(!starts_round(&config, put("other", other)));
+        assert!(starts_round(&config, put("tokens", other)));
+        let delete = Op::Delete {
+            kind: Kind::Policy,
+            name: Name::new("tokens").unwrap(),
+        };
+        assert!(starts_round(&config, delete));
+    }
 
     #[test]
     fn a_stolen_key_is_replaced_at_once() {
