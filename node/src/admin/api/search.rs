@@ -22,6 +22,16 @@ use crate::admin::server::ApiError;
 /// The maximum number of terms in a filter.
 const TERMS_MAX: usize = 16;
 
+/// The fields that name the objects which a route uses, each with the kind of these objects.
+const DEPENDENCY_FIELDS: [(&str, Kind); 6] = [
+    ("upstream", Kind::Upstream),
+    ("policy", Kind::Policy),
+    ("site", Kind::Site),
+    ("schema", Kind::Schema),
+    ("rule_set", Kind::RuleSet),
+    ("address_list", Kind::AddressList),
+];
+
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
@@ -46,14 +56,7 @@ fn searchable_texts<'c>(
                 texts.push(("path", text.as_str()));
             }
 
-            for (field, wanted) in [
-                ("upstream", Kind::Upstream),
-                ("policy", Kind::Policy),
-                ("site", Kind::Site),
-                ("schema", Kind::Schema),
-                ("rule_set", Kind::RuleSet),
-                ("address_list", Kind::AddressList),
-            ] {
+            for (field, wanted) in DEPENDENCY_FIELDS {
                 let objects = dependencies.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
             }
@@ -305,6 +308,21 @@ impl<'q> Search<'q> {
             || self.conditions.iter().any(compares_traffic)
     }
 
+    /// True if the filter or the order reads this field.
+    fn reads(&self, field: &str) -> bool {
+        let is_read_by = |condition: &Condition<'_>| match *condition {
+            Condition::Contains(own, _) => own.is_none_or(|own| own == field),
+            Condition::Equals(own, _) | Condition::Compares(own, ..) => own == field,
+        };
+        self.order.is_some_and(|order| order.field == field)
+            || self.conditions.iter().any(is_read_by)
+    }
+
+    /// True if the search must follow the references of each route, which is slow.
+    fn needs_dependencies(&self) -> bool {
+        self.kind == Kind::Route && DEPENDENCY_FIELDS.iter().any(|(field, _)| self.reads(field))
+    }
+
     /// Returns up to `limit` names that follow `after`, and the total number of matches.
     pub(super) fn page(
         &self,
@@ -338,6 +356,11 @@ impl<'q> Search<'q> {
                 let consumers = consumers.split(',').filter_map(|text| Name::new(text).ok());
                 let keys = consumers.flat_map(|consumer| config.keys.of_consumer(&consumer));
                 Some(BTreeSet::from_iter(keys.map(StoredKey::name)))
+            }
+            Condition::Equals("name", names) => {
+                let names = names.split(',').filter_map(|text| Name::new(text).ok());
+                let existing = names.filter(|name| config.get(self.kind, name).is_some());
+                Some(BTreeSet::from_iter(existing))
             }
             // All statistics of an object without requests are 0.
             Condition::Compares(field, Ordering::Greater, limit)
@@ -375,10 +398,18 @@ impl<'q> Search<'q> {
         let sort_field = self.order.map_or("", |order| order.field);
         let mut hits = Vec::new();
         let mut dependencies = Dependencies::new(config, catalog);
+        let needs_dependencies = self.needs_dependencies();
+        let text_fields = ListObjects::text_fields(self.kind);
+        let needs_texts = text_fields.iter().any(|field| self.reads(field));
         for name in &names {
-            let used = if self.kind == Kind::Route {
+            let used = if needs_dependencies {
                 let used = dependencies.objects_of(name.as_str());
                 visible_dependencies(config, visibility, name, used)
+            } else {
+                Vec::new()
+            };
+            let texts = if needs_texts {
+                searchable_texts(config, self.kind, name, &used).unwrap_or_default()
             } else {
                 Vec::new()
             };
@@ -388,7 +419,7 @@ impl<'q> Search<'q> {
                 now: self.now,
                 kind: self.kind,
                 name,
-                texts: searchable_texts(config, self.kind, name, &used).unwrap_or_default(),
+                texts,
             };
             let is_match = self.conditions.iter().all(|term| candidate.satisfies(term));
             if is_match {
@@ -704,6 +735,33 @@ mod tests {
         ] {
             let search = Search::read(Kind::Consumer, filter, sort, true).unwrap();
             assert_eq!(search.needs_traffic(), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn a_search_for_names_reads_only_these_objects_if_they_are_visible() {
+        let config = with_keys(&[
+            ("a", "pay.bob", "created", None),
+            ("b", "ann", "created", None),
+            ("c", "pay.bob", "created", None),
+        ]);
+        let search = Search::read(Kind::Key, "name=b,a,missing,b,", None, false).unwrap();
+        for (team, expected) in [(None, "ab"), (Name::new("pay").ok(), "a")] {
+            let names = search.candidates(&config, &Visibility::new(team), &Traffic::new());
+            assert_eq!(join(&names), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_search_by_used_objects_follows_the_references_of_routes() {
+        for (filter, sort, expected) in [
+            ("host:shop name=a errors>1", Some("-requests"), false),
+            ("shop", None, true),
+            ("policy=keys", None, true),
+            ("", Some("upstream"), true),
+        ] {
+            let search = Search::read(Kind::Route, filter, sort, true).unwrap();
+            assert_eq!(search.needs_dependencies(), expected, "{filter}");
         }
     }
 
