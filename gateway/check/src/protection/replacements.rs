@@ -3,6 +3,8 @@
 //! It does only if it has the same settings or stricter `allow` and `deny` lists, or is a member of
 //! the replaced `any-of`.
 
+use std::collections::HashMap;
+
 use base::{address_set::AddressSet, cidr::Cidr};
 use model::{AccessList, Config, Kind, Name, ObjectSchema, Policy, PolicyCatalog};
 use policy::{Catalog, Stage, addresses::list_differs};
@@ -51,19 +53,21 @@ pub(crate) fn may_have_equal(catalog: &Catalog, config: &Config, name: &Name) ->
         schema.access_list(field, value).is_none() && !schema.is_default(field, value)
     });
 
-    let has_same_settings = |other: &Policy| {
-        settings.iter().all(|&(field, value)| {
-            let theirs = other.body.get(field);
-            theirs.is_some_and(|theirs| {
-                theirs == value || schema.access_list(field, theirs).is_some()
-            })
-        })
-    };
+    // Reading the schema is slow, and many policies have the same value in a field.
+    let mut is_list: HashMap<(&String, &Value), bool> = HashMap::new();
     let others = config
         .policies_of_type(&own.kind)
         .filter(|other| *other != name);
     let mut entries = others.filter_map(|other| config.policies.get(other));
-    entries.any(|entry| has_same_settings(&entry.spec))
+    entries.any(|entry| {
+        settings.iter().all(|&(field, value)| {
+            let Some(theirs) = entry.spec.body.get(field) else {
+                return false;
+            };
+            let ask = || schema.access_list(field, theirs).is_some();
+            theirs == value || *is_list.entry((field, theirs)).or_insert_with(ask)
+        })
+    })
 }
 
 /// True if both views share their policies, and the address lists that these use.
