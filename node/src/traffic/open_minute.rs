@@ -76,11 +76,20 @@ mod tests {
 
     const FIRST_S: u64 = 20_000 * DAY_S;
 
+    fn count_request(traffic: &Traffic) {
+        let counts = &mut traffic.current.lock().counts;
+        let consumer = counts.consumer_id("acme");
+        counts.count(&Record {
+            consumer,
+            ..Record::default()
+        });
+    }
+
     #[test]
     fn handing_out_an_earlier_day_writes_no_file() {
         let folder = tempfile::tempdir().unwrap();
         let traffic = Traffic::for_tests(folder.path());
-        let count = || traffic.current.lock().counts.count(&Record::default());
+        let count = || count_request(&traffic);
         traffic.current.lock().from_s = FIRST_S;
         count();
         traffic.end_step(FIRST_S + DAY_S, false);
@@ -107,7 +116,7 @@ mod tests {
         for has_minute_ended in [false, true] {
             let folder = tempfile::tempdir().unwrap();
             let traffic = Traffic::for_tests(folder.path());
-            let count = || traffic.current.lock().counts.count(&Record::default());
+            let count = || count_request(&traffic);
             traffic.current.lock().from_s = FIRST_S;
             count();
             traffic.end_step(FIRST_S + 10, false);
